@@ -136,11 +136,18 @@ def test_replacing_a_canceled_job_warns(client, topic, caplog):
     assert f"canceled job {first.id}" in caplog.text
 
 
-def test_timestamp_as_a_delay_warns(client, topic, caplog):
-    client.publish(topic, 1, delay=10 * 365 * 86_400)
-    assert not caplog.messages
-    client.reschedule(client.publish(topic, 1, delay=time.time() + 60), time.time())
-    assert caplog.text.count("looks like a timestamp") == 2
+def test_timestamp_as_a_duration_is_refused(client, topic):
+    job = client.publish(topic, 1, delay=10 * 365 * 86_400)
+    for call in (
+        lambda now: client.publish(topic, 1, delay=now),
+        lambda now: client.publish(topic, 1, ttl=now),
+        lambda now: client.route("any", 1, delay=now),
+        lambda now: client.reschedule(job, now),
+        lambda now: client.pause(topic, duration=now),
+    ):
+        with pytest.raises(ValueError, match="looks like a timestamp"):
+            call(time.time() + 60)
+    assert len(client.peek(topic)) == 1
 
 
 def test_schedule_controls(client, topic):

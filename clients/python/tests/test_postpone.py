@@ -57,14 +57,10 @@ def test_caught_postpone_records_no_key(tmp_path):
             handle(Delivery(b"1"))
 
 
-def test_timestamp_as_a_delay_is_reported(client, topic, start, caplog):
-    for control in (lambda delay: Retry(delay=delay), lambda delay: Postpone(delay, pause_task=True)):
+def test_timestamp_as_a_delay_is_refused():
+    for control in (Postpone, lambda delay: Retry(delay=delay), lambda delay: Postpone(delay, pause_task=True)):
         with pytest.raises(ValueError, match="looks like a timestamp"):
             control(time.time())
-
-    client.publish(topic, 1)
-    start(topic, lambda message: message.postpone(time.time()))
-    until(lambda: "looks like a timestamp" in caplog.text)
 
 
 def test_plain_worker_cannot_pause(client, topic, drain):

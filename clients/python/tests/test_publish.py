@@ -66,7 +66,8 @@ def test_a_value_that_cannot_be_encoded_is_not_sent(client, topic):
 def test_delay_and_ttl_are_in_seconds(client, topic, drain):
     started = time.monotonic()
     client.publish(topic, "late", delay=0.3)
-    client.publish(topic, "expired", delay=0.1, ttl=0.0001)
+    client.publish(topic, "expired", ttl=0.0001)
+    time.sleep(0.02)  # The TTL is rounded up to a millisecond.
     received = []
     drain(topic, lambda message: received.append((message.text, time.monotonic() - started >= 0.3)))
     assert received == [("late", True)]
@@ -150,16 +151,18 @@ def test_a_purge_whose_outcome_is_unknown_is_not_repeated(connect, stub):
     assert len(stub.requests) == 1
 
 
-def test_likely_mistake_is_stored_with_a_warning(client, topic, caplog):
+def test_ttl_must_exceed_the_delay(client, topic):
     for ttl in (None, 0, 61):
         client.publish(topic, 1, delay=60, ttl=ttl)
-    assert caplog.messages == []
+    with pytest.raises(ValueError, match="dropped before it is due"):
+        client.publish(topic, 1, delay=60, ttl=5)
+    with pytest.raises(ValueError, match="dropped before it is due"):
+        client.publish_batch(topic, [1, Outgoing(1, delay=60, ttl=60)])
+    assert len(client.peek(topic)) == 3
 
-    client.publish(topic, 1, delay=60, ttl=5)
-    client.publish_batch(topic, [1, *[Outgoing(1, delay=60, ttl=60)] * 2])
-    assert ["dropped before it is due" in text for text in caplog.messages] == [True, True]
 
-    assert client.publish(topic, 1, headers={"Mortar-Delay-Ms": "5"}).sequence == 8
+def test_likely_mistake_is_stored_with_a_warning(client, topic, caplog):
+    assert client.publish(topic, 1, headers={"Mortar-Delay-Ms": "5"}).sequence == 1
     assert "only stored" in caplog.messages[-1]
 
 

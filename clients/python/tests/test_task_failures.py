@@ -107,13 +107,6 @@ def test_fields_replace_those_of_a_record_factory(app, caplog, monkeypatch):
     assert [it.task for it in records(caplog, "ERROR")] == ["charge"]
 
 
-def test_postponing_by_a_timestamp_warns(app, caplog):
-    failing(app, Postpone(time.time())).enqueue()
-    app.drain()
-    (warning,) = records(caplog, "WARNING")
-    assert "looks like a timestamp" in warning.message
-
-
 def test_on_dead_gets_the_job_which_stays_dead(app):
     seen, surrounded = [], []
     charge, other = failing(app, KeyError("card"), max_attempts=2), failing(app, Reject("no"), name="other")

@@ -13,7 +13,7 @@ import pytest
 
 from harness import until
 from mortarmq import Client, Outgoing
-from mortarmq.tasks import App, JobFailedError, TaskWorker
+from mortarmq.tasks import App, JobFailedError, TaskWorker, step
 
 
 @pytest.fixture
@@ -71,7 +71,7 @@ def test_drain_waits_for_the_key_interval(release):
 def test_unique_runs_the_last_job_of_each_key(release):
     app, index = release(unique=True)
     derived = [index.enqueue(value) for value in (1, 2, 1)]
-    given = [index.options(key="k").enqueue(value) for value in (3, 4, 5)]
+    given = [index.options(unique_key="k").enqueue(value) for value in (3, 4, 5)]
 
     # No worker has started yet.
     until(lambda: app.client.get_group("index")["depth"] == 3)
@@ -79,6 +79,34 @@ def test_unique_runs_the_last_job_of_each_key(release):
     assert app.drain() == 3
     assert asyncio.run(result_of(app, given[0])) == 5
     assert [job.result(0) for job in derived + given] == [1, 2, 1, 5, 5, 5]
+
+
+@pytest.mark.parametrize("options", [{"unique": True}, {"debounce": 1}, {"unique": True, "ordered": True}])
+def test_unique_task_refuses_key(options):
+    with pytest.raises(TypeError, match=r"options\(unique_key=\.\.\.\)"):
+        App().task(lambda: None, name="index", **options).options(key="acme")
+
+
+def test_unique_key_needs_a_unique_task():
+    with pytest.raises(TypeError, match="unique_key has no effect without unique or debounce"):
+        App().task(lambda: None, name="index").options(unique_key="acme")
+
+
+def test_unique_key_supersedes_a_job_of_the_previous_release(release):
+    app, index = release(unique=True)
+    deploy(app)
+    old = app.client.publish("index", {"value": 1}, key="k", headers={"mortarmq-unique": "index"})
+    index.options(unique_key="k").options(ttl=3600).enqueue(2)
+    assert (app.drain(), app.job(old.id).result(0)) == (1, 2)
+
+
+@pytest.mark.parametrize("unique", [True, False])
+def test_key_of_a_parent_supersedes_no_child(release, unique):
+    app, index = release(unique=unique)
+    parent = app.task(lambda: step.wait("all", step.map("each", index, range(5))), name="parent", unique=True)
+    job = parent.options(unique_key="acme").enqueue()
+    app.drain()
+    assert job.result(0) == [0, 1, 2, 3, 4]
 
 
 async def result_of(app, job):
@@ -90,7 +118,7 @@ async def result_of(app, job):
 
 def test_debounce_delays_each_job(release):
     app, index = release(debounce=3600)
-    jobs = [index.options(key="k").enqueue(value) for value in range(3)]
+    jobs = [index.options(unique_key="k").enqueue(value) for value in range(3)]
     assert jobs[2].status()["due_in_ms"] > 3_500_000
 
     assert (app.drain(), app.drain(skip_delays=True)) == (0, 1)
@@ -180,7 +208,7 @@ def test_schedule_without_the_header_becomes_unique(release):
 
 @pytest.mark.parametrize("keep_latest", [False, True])
 def test_removed_option_drops_no_job(release, caplog, keep_latest):
-    release(unique=True)[1].options(key="tenant").enqueue()
+    release(unique=True)[1].options(unique_key="tenant").enqueue()
     app, index = release()
     app.client.update_group("index", keep_latest=keep_latest)
     for _ in range(2):
@@ -195,7 +223,8 @@ def test_removed_option_drops_no_job(release, caplog, keep_latest):
 def test_added_option_spares_earlier_jobs(release, fair):
     _, old = release(fair=fair)
     app, new = release(unique=True)
-    jobs = [task.options(key="tenant", delay=3600).enqueue(value) for value, task in enumerate([old, new] * 3)]
+    both = [old.options(key="tenant"), new.options(unique_key="tenant")]
+    jobs = [task.options(delay=3600).enqueue(value) for value, task in enumerate(both * 3)]
 
     assert app.drain(skip_delays=True) == 4
     assert [job.result(0) for job in jobs] == [0, 5, 2, 5, 4, 5]
@@ -264,4 +293,4 @@ def test_conflicting_options_of_a_job():
     with pytest.raises(TypeError, match="omit delay"):
         index.options(delay=0)
     with pytest.raises(ValueError, match="empty key"):
-        index.options(key="")
+        index.options(unique_key="")

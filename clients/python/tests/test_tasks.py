@@ -12,7 +12,7 @@ import pytest
 
 from harness import until
 from mortarmq import Client, JobConflictError, Publish
-from mortarmq.tasks import App, JobFailedError, Postpone, Reject, ResultUnavailableError, Retry, current_job
+from mortarmq.tasks import App, JobFailedError, Postpone, Reject, ResultUnavailableError, Retry, current_job, step
 from mortarmq.testing import Broker
 
 
@@ -146,8 +146,31 @@ def test_options_are_never_ignored(add, caplog):
     unfair = App().task(lambda: None, name="unfair", fair=False)
     for task in (add, unfair, unfair):
         task.options(key="a")
-    add.options(delay=time.time()).enqueue(1)
-    assert caplog.text.count("ordered=True") == caplog.text.count("looks like a timestamp") == 1
+    assert caplog.text.count("ordered=True") == 1
+
+
+def test_job_that_would_never_run_in_time_is_refused(app):
+    idle = app.task(lambda: None, name="idle")
+    debounced = app.task(lambda: None, name="debounced", debounce=60)
+    soon, distant = (datetime.now(UTC) + timedelta(days=days) for days in (1, 57 * 365))
+    for enqueuer in (idle.options(delay=2, ttl=1), idle.options(run_at=soon, ttl=1), debounced.options(ttl=1)):
+        with pytest.raises(ValueError, match="dropped before it is due"):
+            enqueuer.enqueue()
+    with pytest.raises(ValueError, match="looks like a timestamp"):
+        idle.options(delay=time.time()).enqueue()
+    assert idle.options(run_at=distant).enqueue().status()["state_name"] == "delayed"
+
+    for name, function, text in [
+        ("follows", lambda: idle.options(run_at=soon, ttl=1).follow_up(), "dropped before it is due"),
+        ("sleeps", lambda: step.sleep("nap", time.time()), "looks like a timestamp"),
+    ]:
+        app.task(function, name=name, max_attempts=1).enqueue()
+        with pytest.raises(ValueError, match=text):
+            app.drain(raise_errors=True)
+
+    job = app.task(lambda: step.sleep_until("nap", distant), name="waits").enqueue()
+    app.drain(raise_errors=True)
+    assert job.status()["state_name"] == "delayed"
 
 
 def test_result_of_a_job_that_never_ran(app, add):

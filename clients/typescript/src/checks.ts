@@ -40,14 +40,14 @@ export function checkFlag(name: string, value: unknown): void {
   if (value !== undefined && typeof value !== "boolean") throw new TypeError(`${name} must be true or false`);
 }
 
-/** Whether a delay is so long, over 30 years, that it is probably `Date.now()` plus the delay. */
-export function isTimestamp(delayMs: number): boolean {
-  return delayMs >= 1e12;
+/** Refuses a duration that is so long, over 30 years, that it is probably `Date.now()` plus the duration. */
+export function checkNoTimestamp(name: string, ms: number | undefined): void {
+  if (ms === undefined || !(ms >= 1e12 && ms < Infinity)) return;
+  throw new RangeError(`${name} of ${ms} looks like a timestamp; pass the time from now, \`when - Date.now()\``);
 }
 
 /** The broker's limit on a delay or a postponement. */
 export const DELAY_MAX_MS = 100 * 365 * 86_400_000;
-export const TIMESTAMP_WARNING = "a delayMs of over 30 years looks like a timestamp; it counts from now";
 
 export function warn(text: string): void {
   process.emitWarning(text, "MortarMQWarning");

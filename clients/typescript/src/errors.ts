@@ -1,6 +1,6 @@
 /** The errors that the client throws, and those with which a handler settles its message. */
 
-import { checkFlag, DELAY_MAX_MS, isTimestamp, TIMESTAMP_WARNING, warn } from "./checks.js";
+import { checkFlag, checkNoTimestamp, DELAY_MAX_MS } from "./checks.js";
 import { shareClasses } from "./copies.js";
 import type { Job, JobState } from "./views.js";
 
@@ -159,14 +159,13 @@ export class Postpone extends Error {
     super(`postponed for ${delayMs} ms`);
     this.delayMs = checkedDelay(delayMs, pauseTask ? PAUSE_MAX_MS : DELAY_MAX_MS);
     this.pauseTask = pauseTask;
-    if (isTimestamp(delayMs)) warn(TIMESTAMP_WARNING);
   }
 }
 
 function checkedDelay(delayMs: number, limitMs: number): number {
+  checkNoTimestamp("delayMs", delayMs);
   if (!(delayMs >= 0 && delayMs <= limitMs)) {
-    const hint = isTimestamp(delayMs) ? ", which looks like a timestamp" : "";
-    throw new RangeError(`delayMs must be from 0 to ${limitMs}, not ${delayMs}${hint}`);
+    throw new RangeError(`delayMs must be from 0 to ${limitMs}, not ${delayMs}`);
   }
   return delayMs;
 }

@@ -3,7 +3,7 @@
 import { AsyncLocalStorage } from "node:async_hooks";
 import { types } from "node:util";
 
-import { checkJson, checkNames, checkNoOptions, isTimestamp, TIMESTAMP_WARNING, warn } from "./checks.js";
+import { checkJson, checkNames, checkNoOptions, checkNoTimestamp, warn } from "./checks.js";
 import { Postpone } from "./errors.js";
 import { shared, shareClasses } from "./copies.js";
 
@@ -208,9 +208,10 @@ const MESSAGE_FIELDS = ["value", ...PUBLISH_OPTIONS] as const;
 
 interface Encoded extends Record<string, unknown> {
   headers?: object;
-  delay_ms?: number;
-  ttl_ms?: number;
 }
+
+/** Marks a message whose `delayMs` was computed from a date, and so is no timestamp however long it is. */
+export const HAS_DATE = Symbol.for("mortarmq.hasDate");
 
 /** The message as an element of a batch produce. */
 export function encode(message: Outgoing): Encoded {
@@ -220,6 +221,8 @@ export function encode(message: Outgoing): Encoded {
   }
   checkNames(message, MESSAGE_FIELDS, "a message");
   checkIdempotencyKey(idempotencyKey);
+  if (!(HAS_DATE in message)) checkNoTimestamp("delayMs", delayMs);
+  checkNoTimestamp("ttlMs", ttlMs);
   const headers = message.headers instanceof Headers ? Object.fromEntries(message.headers) : message.headers;
   checkJson(headers, "headers");
   const bytes = bytesOf(value);
@@ -240,6 +243,7 @@ export function encodeBatch(messages: readonly Outgoing[]): object[] {
   if (!Array.isArray(messages)) throw new TypeError("messages must be an array, such as `[{ value }]`");
 
   const encoded = messages.map(encode);
+  messages.forEach(checkTtl);
   const warning = encoded.map(warningFor).find(Boolean);
   if (warning) warn(warning);
   return encoded;
@@ -255,13 +259,16 @@ export function wholeMs(name: string, ms: number): number {
   return Math.ceil(ms);
 }
 
-/** Describes a valid message that its sender is unlikely to have meant. */
-function warningFor({ headers, delay_ms = 0, ttl_ms = 0 }: Encoded): string | undefined {
-  if (isTimestamp(delay_ms)) return TIMESTAMP_WARNING;
-  if (ttl_ms > 0 && ttl_ms <= delay_ms) {
-    return "a message will be dropped before it is due: its ttlMs counts from the publish, so it must exceed its delayMs";
+/** Applies to a topic. In an exchange, the TTL starts after the delay. */
+function checkTtl({ delayMs = 0, ttlMs = 0 }: Outgoing): void {
+  if (ttlMs > 0 && ttlMs <= delayMs) {
+    const problem = "the message would be dropped before it is due, because its ttlMs counts from the publish";
+    throw new RangeError(`${problem}; add the delay to it, as in \`ttlMs: ${delayMs + ttlMs}\``);
   }
+}
 
+/** Describes a valid message that its sender is unlikely to have meant. */
+function warningFor({ headers }: Encoded): string | undefined {
   const name = headers && Object.keys(headers).find((name) => /^mortar-(delay|ttl)/i.test(name));
   return name && `the message header ${JSON.stringify(name)} is only stored; use the option delayMs or ttlMs`;
 }

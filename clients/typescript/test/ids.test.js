@@ -155,11 +155,19 @@ test("the replacement of a canceled job warns", async (t) => {
   assert.equal(texts.filter((text) => text.includes(`canceled job ${id}`)).length, 1);
 });
 
-test("a timestamp as a delay warns", async (t) => {
+test("a timestamp as a duration is refused", async () => {
   const topic = await newTopic();
-  const texts = warnings(t);
-  await client.reschedule(await client.publish(topic, 1, { delayMs: Date.now() }), Date.now());
-  assert.equal(texts.filter((text) => text.includes("looks like a timestamp")).length, 2);
+  const job = await client.publish(topic, 1, { delayMs: 10 * 365 * 86_400_000 });
+  for (const call of [
+    (now) => client.publish(topic, 1, { delayMs: now }),
+    (now) => client.publish(topic, 1, { ttlMs: now }),
+    (now) => client.route("any", 1, { delayMs: now }),
+    (now) => client.reschedule(job, now),
+    (now) => client.pause(topic, "default", { durationMs: now }),
+  ]) {
+    await assert.rejects(call(Date.now() + 60_000), /looks like a timestamp/);
+  }
+  assert.equal((await client.peek(topic)).length, 1);
 });
 
 test("the group defaults", async () => {

@@ -3,7 +3,6 @@ import { test } from "node:test";
 
 import { Postpone } from "mortarmq";
 
-import { warnings } from "./support-tasks.js";
 import { client, counters, drain, newTopic } from "./support.js";
 
 test("postponing costs no attempt", async (t) => {
@@ -23,12 +22,8 @@ test("postponing costs no attempt", async (t) => {
   assert.deepEqual(await counters(topic), { delivered: 1 });
 });
 
-test("a timestamp in place of a delay warns", (t) => {
-  const texts = warnings(t);
-  new Postpone({ delayMs: 60_000 });
-  assert.deepEqual(texts, []);
-  new Postpone({ delayMs: Date.now() + 60_000 });
-  assert.match(texts.join(), /looks like a timestamp/);
+test("a timestamp in place of a delay is refused", () => {
+  assert.throws(() => new Postpone({ delayMs: Date.now() + 60_000 }), /looks like a timestamp/);
 });
 
 test("a returned Postpone is no ack", async (t) => {

@@ -2,6 +2,7 @@
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
+import { setTimeout as sleep } from "node:timers/promises";
 
 import { Client, InvalidRequestError, OutcomeUnknownError, Publish } from "mortarmq";
 
@@ -119,7 +120,9 @@ test("an unknown option or a bad idempotency key is named, and nothing is sent",
 test("a message can have a delay and a TTL", async (t) => {
   const [topic, started, received] = [await newTopic(), performance.now(), []];
   await client.publish(topic, "late", { delayMs: 300 });
-  await client.publish(topic, "expired", { delayMs: 100, ttlMs: 0.1 });
+  await client.publish(topic, "expired", { ttlMs: 0.1 });
+  // The TTL is rounded up to a millisecond.
+  await sleep(20);
   await drain(t, topic, (message) => received.push([message.text(), performance.now() - started >= 300]));
   assert.deepEqual(received, [["late", true]]);
 });
@@ -200,17 +203,19 @@ test("a purge whose outcome is unknown is not repeated", async (t) => {
   assert.equal(requests.length, 1);
 });
 
+test("a TTL must exceed the delay", async () => {
+  const topic = await newTopic();
+  for (const ttlMs of [undefined, 0, 61_000]) await client.publish(topic, 1, { delayMs: 60_000, ttlMs });
+  await assert.rejects(client.publish(topic, 1, { delayMs: 60, ttlMs: 5 }), /dropped before it is due/);
+  await assert.rejects(client.publishBatch(topic, [{ value: 1 }, { value: 1, delayMs: 60, ttlMs: 60 }]), /dropped/);
+  assert.equal((await client.peek(topic)).length, 3);
+});
+
 test("a likely mistake is stored with a warning", async (t) => {
   const topic = await newTopic();
   const { mock } = t.mock.method(process, "emitWarning", () => {});
-  const late = { value: 1, delayMs: 60, ttlMs: 60 };
-
-  for (const ttlMs of [undefined, 0, 61, 5]) await client.publish(topic, 1, { delayMs: 60, ttlMs });
-  await client.publishBatch(topic, [{ value: 1 }, late, late]);
-  assert.equal((await client.publish(topic, 1, { headers: { "Mortar-Delay-Ms": "5" } })).sequence, 8);
-
-  const warnings = mock.calls.map((call) => /dropped|only stored/.exec(call.arguments[0])[0]);
-  assert.deepEqual(warnings, ["dropped", "dropped", "only stored"]);
+  assert.equal((await client.publish(topic, 1, { headers: { "Mortar-Delay-Ms": "5" } })).sequence, 1);
+  assert.match(mock.calls[0].arguments[0], /only stored/);
 });
 
 test("a call rejects surplus options", async () => {

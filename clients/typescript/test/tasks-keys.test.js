@@ -60,7 +60,7 @@ test("unique runs the last job of each key", async () => {
   const { app, name, task } = release({ unique: true });
   const jobs = [];
   for (const value of [1, 2, 1]) jobs.push(await task.enqueue(value));
-  for (const value of [3, 4, 5]) jobs.push(await task.enqueue(value, { key: "k" }));
+  for (const value of [3, 4, 5]) jobs.push(await task.enqueue(value, { uniqueKey: "k" }));
 
   // No worker has started yet.
   await until(async () => (await client.getGroup(name)).depth === 3);
@@ -69,10 +69,52 @@ test("unique runs the last job of each key", async () => {
   assert.deepEqual(await Promise.all(jobs.map((job) => job.result({ timeoutMs: 0 }))), [1, 2, 1, 5, 5, 5]);
 });
 
+test("a unique task refuses key, and no other takes uniqueKey", async () => {
+  for (const options of [{ unique: true }, { debounceMs: 1 }, { unique: true, ordered: true }]) {
+    const { task } = release(options);
+    await assert.rejects(task.enqueue(1, { key: "acme" }), /\{ uniqueKey \}/);
+    await assert.rejects(task.enqueueMany([1], { key: "acme" }), /\{ uniqueKey \}/);
+  }
+  await assert.rejects(release({}).task.enqueue(1, { uniqueKey: "acme" }), /uniqueKey has no effect without unique/);
+});
+
+test("uniqueKey supersedes a job of the previous release", async () => {
+  const { app, name, task } = release({ unique: true });
+  await app.drain();
+  const old = await client.publish(name, "1", { key: "k", headers: { "mortarmq-unique": name } });
+  await task.enqueue(2, { uniqueKey: "k" });
+  assert.deepEqual([await app.drain(), await app.job(old.id).result()], [1, 2]);
+});
+
+test("the key of a parent supersedes no child", async () => {
+  for (const unique of [true, false]) {
+    const { app, task } = release({ unique });
+    const parent = app.task(newName(), { unique: true }, async (_, { step }) =>
+      step.wait("all", await step.map("each", task, [0, 1, 2, 3, 4])),
+    );
+    const job = await parent.enqueue({}, { uniqueKey: "acme" });
+    await app.drain();
+    assert.deepEqual(await job.result(), [0, 1, 2, 3, 4]);
+  }
+});
+
+test("a job that would never run in time is refused", async () => {
+  const { app, task } = release({});
+  const [soon, distant] = [1, 57 * 365].map((days) => new Date(Date.now() + days * 86_400_000));
+  await assert.rejects(task.enqueue(1, { delayMs: 2, ttlMs: 1 }), /dropped before it is due/);
+  await assert.rejects(task.enqueue(1, { runAt: soon, ttlMs: 1 }), /dropped before it is due/);
+  await assert.rejects(release({ debounceMs: 60 }).task.enqueue(1, { ttlMs: 1 }), /dropped before it is due/);
+  await assert.rejects(task.enqueue(1, { delayMs: Date.now() }), /looks like a timestamp/);
+  assert.equal((await (await task.enqueue(1, { runAt: distant })).status()).state_name, "delayed");
+
+  await app.task(newName(), { maxAttempts: 1 }, (_, { step }) => step.sleep("nap", Date.now())).enqueue();
+  await assert.rejects(app.drain({ raiseErrors: true }), /looks like a timestamp/);
+});
+
 test("debounce delays each job", async () => {
   const { app, task } = release({ debounceMs: 3_600_000 });
   const jobs = [];
-  for (const value of [0, 1, 2]) jobs.push(await task.enqueue(value, { key: "k" }));
+  for (const value of [0, 1, 2]) jobs.push(await task.enqueue(value, { uniqueKey: "k" }));
   assert((await jobs[2].status()).due_in_ms > 3_500_000);
 
   assert.deepEqual([await app.drain(), await app.drain({ skipDelays: true })], [0, 1]);
@@ -122,7 +164,7 @@ test("a schedule without the header becomes unique", async (t) => {
 test("a removed option drops no job", async (t) => {
   for (const keep_latest of [false, true]) {
     const old = release({ unique: true });
-    const jobs = [await old.task.enqueue(0, { key: "tenant" })];
+    const jobs = [await old.task.enqueue(0, { uniqueKey: "tenant" })];
     const { app, name, task } = release({}, old.name);
     await client.updateGroup(name, "default", { keep_latest });
     for (const value of [1, 2]) jobs.push(await task.enqueue(value, { key: "tenant" }));
@@ -141,7 +183,8 @@ test("an added option spares earlier jobs", async (t) => {
     const { app, name, task } = release({ unique: true }, old.name);
     const jobs = [];
     for (let value = 0; value < 6; value++) {
-      jobs.push(await (value % 2 ? task : old.task).enqueue(value, { key: "tenant", delayMs: 3_600_000 }));
+      const [enqueuer, key] = value % 2 ? [task, { uniqueKey: "tenant" }] : [old.task, { key: "tenant" }];
+      jobs.push(await enqueuer.enqueue(value, { ...key, delayMs: 3_600_000 }));
     }
 
     assert.equal(await app.drain({ skipDelays: true }), 4);
@@ -201,5 +244,5 @@ test("conflicting options", async () => {
 
   const { task } = release({ debounceMs: 1 });
   await assert.rejects(task.enqueue(1, { delayMs: 0 }), /omit delayMs/);
-  await assert.rejects(task.enqueue(1, { key: "" }), /empty key/);
+  await assert.rejects(task.enqueue(1, { uniqueKey: "" }), /empty key/);
 });

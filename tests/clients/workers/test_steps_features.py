@@ -110,7 +110,10 @@ def test_a_wait_follows_a_superseded_child(steps):
     steps.tasks["child"] = {"debounce": 1}
     steps.serve()
     job = steps.enqueue(
-        start("old", text(1), key="key"), start("new", hold(), text(2), key="key"), wait("old"), run("last")
+        start("old", text(1), unique_key="key"),
+        start("new", hold(), text(2), unique_key="key"),
+        wait("old"),
+        run("last"),
     )
     until(lambda: (saved := steps.saved(job)).get("waiting_for") == saved.get("new", {"ids": 0})["ids"])
     steps.open()

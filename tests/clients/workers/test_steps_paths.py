@@ -222,13 +222,13 @@ def test_a_wait_that_no_retry_can_change_ends_the_job(steps):
         check_refused(steps, steps.enqueue(op("wait", name="end", ids=[child])), "end", "can never succeed")
 
 
-@pytest.mark.parametrize("option", ["ordered", "unique"])
-def test_a_descendant_cannot_have_the_key_that_an_ancestor_holds(steps, option):
+@pytest.mark.parametrize(("option", "key"), [("ordered", "key"), ("unique", "unique_key")])
+def test_a_descendant_cannot_have_the_key_that_an_ancestor_holds(steps, option, key):
     steps.tasks["parent"] = {option: True}
     steps.serve()
-    job = steps.enqueue(start("one", start("two", task="parent", key="key")), key="key")
+    job = steps.enqueue(start("one", start("two", task="parent", **{key: "key"})), key="key")
     check_refused(steps, steps.result(job)[0], "two", "ancestor")
-    check_refused(steps, steps.enqueue(start("one", task="parent", key="own"), key="own"), "one", "ancestor")
+    check_refused(steps, steps.enqueue(start("one", task="parent", **{key: "own"}), key="own"), "one", "ancestor")
 
 
 def test_children_inherit_the_key_unless_it_would_hold_them_up(steps):

@@ -5,9 +5,8 @@ from datetime import timedelta
 
 Duration = float | timedelta
 
-_YEAR_MS = 365 * 86_400_000
-_TIMESTAMP_MIN_MS = 10**12
-"""As a timestamp, this is in 2001. As a delay, it is 31 years."""
+_TIMESTAMP_MIN = 10**9
+"""As a timestamp, this is in 2001. As a number of seconds, it is 31 years."""
 
 
 def seconds(name: str, duration: Duration) -> float:
@@ -26,7 +25,8 @@ def milliseconds(name: str, duration: Duration) -> int:
     return math.ceil(round(value, 6))
 
 
-def warning_for_delay(delay_ms: float) -> str | None:
-    if not _TIMESTAMP_MIN_MS <= delay_ms < math.inf:
-        return None
-    return f"a delay of {int(delay_ms // _YEAR_MS)} years looks like a timestamp; pass the seconds from now"
+def from_now(name: str, duration: Duration) -> Duration:
+    """Returns a duration that counts from now, and refuses a timestamp. A `timedelta` cannot be one."""
+    if not isinstance(duration, timedelta) and _TIMESTAMP_MIN <= seconds(name, duration) < math.inf:
+        raise ValueError(f"{name}={duration} looks like a timestamp; pass the seconds from now, `when - time.time()`")
+    return duration

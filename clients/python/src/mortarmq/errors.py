@@ -2,7 +2,7 @@
 
 from typing import ClassVar, Literal
 
-from ._durations import Duration, seconds, warning_for_delay
+from ._durations import Duration, from_now, seconds
 from .views import Job, JobState
 
 
@@ -148,11 +148,9 @@ class Postpone(Exception):
 
 
 def _checked_delay(duration: Duration, limit: int) -> float:
-    delay = seconds("delay", duration)
+    delay = seconds("delay", from_now("delay", duration))
     if not 0 <= delay <= limit:
-        problem = f"delay must be from 0 to {limit} seconds, not {duration}"
-        hint = warning_for_delay(delay * 1000)
-        raise ValueError(f"{problem}: {hint}" if hint else problem)
+        raise ValueError(f"delay must be from 0 to {limit} seconds, not {duration}")
     return delay
 
 

@@ -9,7 +9,7 @@ from contextvars import ContextVar
 from dataclasses import KW_ONLY, dataclass, field
 from typing import Any, NamedTuple, NoReturn, TypeVar
 
-from ._durations import Duration, milliseconds, warning_for_delay
+from ._durations import Duration, from_now, milliseconds
 from .errors import HandlerTimeoutError, LeaseLostError, Postpone
 
 M = TypeVar("M", bound="Message")
@@ -166,9 +166,9 @@ def encode(message: object) -> dict[str, object]:
     if headers := _with_trace_context(message.headers):
         fields["headers"] = dict(headers)
     if message.delay is not None:
-        fields["delay_ms"] = milliseconds("delay", message.delay)
+        fields["delay_ms"] = milliseconds("delay", from_now("delay", message.delay))
     if message.ttl is not None:
-        fields["ttl_ms"] = milliseconds("ttl", message.ttl)
+        fields["ttl_ms"] = milliseconds("ttl", from_now("ttl", message.ttl))
     if message.priority is not None:
         fields["priority"] = message.priority
     if message.idempotency_key is not None:
@@ -182,6 +182,8 @@ def encode_batch(messages: Iterable[object]) -> list[dict[str, object]]:
         raise TypeError(f"messages must be a list of messages, not a {type(messages).__name__}")
 
     encoded = [encode(message) for message in messages]
+    for fields in encoded:
+        _check_ttl(fields)
     if warning := next(filter(None, map(_warning_for, encoded)), None):
         log.warning("%s", warning)
     return encoded
@@ -217,16 +219,16 @@ def check_str(name: str, value: object) -> None:
         raise TypeError(f"{name} must be a str, not {type(value).__name__}")
 
 
+def _check_ttl(fields: dict[str, Any]) -> None:
+    """Applies to a topic. In an exchange, the TTL starts after the delay."""
+    if 0 < fields.get("ttl_ms", 0) <= fields.get("delay_ms", 0):
+        problem = "the message would be dropped before it is due, because its ttl counts from the publish"
+        total = (fields["delay_ms"] + fields["ttl_ms"]) / 1000
+        raise ValueError(f"{problem}; add the delay to it, as in `ttl={total:.13g}`")
+
+
 def _warning_for(fields: dict[str, Any]) -> str | None:
     """Describes a valid message that its sender is unlikely to have meant."""
-    if "delay_ms" in fields and (warning := warning_for_delay(fields["delay_ms"])):
-        return warning
-
-    if 0 < fields.get("ttl_ms", 0) <= fields.get("delay_ms", 0):
-        return (
-            "a message will be dropped before it is due: its ttl counts from the publish, so it must exceed its delay"
-        )
-
     for name in fields.get("headers", ()):
         if str(name).lower().startswith(("mortar-delay", "mortar-ttl")):
             return f"the message header {name!r} is only stored; use the option `delay` or `ttl`"

@@ -26,7 +26,7 @@ from ._consumer.handler import (
 from ._consumer.leases import ACK, RELEASE, Lease, Settlement
 from ._consumer.runtime import Tasks, Threads, is_current
 from ._consumer.signals import remove_event_loop_handlers, reset_in_children, stop_on_signals
-from ._durations import Duration, milliseconds, seconds, warning_for_delay
+from ._durations import Duration, milliseconds, seconds
 from ._fork import ProcessId, process_id
 from .client import AsyncClient, Client
 from .errors import Postpone, Reject, Retry
@@ -152,10 +152,7 @@ class _BaseWorker(Generic[C, R]):
         if isinstance(error, Postpone) and error.pause_task:
             error = TypeError("only a task can use pause_task; in a handler, call `client.pause` with a `duration`")
         if isinstance(error, Postpone):
-            delay_ms = milliseconds("delay", error.delay)
-            if warning := warning_for_delay(delay_ms):
-                log.warning("%s/%s: %s", message.topic, message.group, warning)
-            return Settlement("postpone", delay_ms=delay_ms)
+            return Settlement("postpone", delay_ms=milliseconds("delay", error.delay))
         if isinstance(error, Reject):
             return Settlement("dead", _reason(error))
         if isinstance(error, Retry):

@@ -1,6 +1,6 @@
 /** The arguments and requests of the calls on exchanges. */
 
-import { checkNames, isTimestamp, TIMESTAMP_WARNING, warn } from "../checks.js";
+import { checkNames } from "../checks.js";
 import { encode, type PublishOptions } from "../message.js";
 import { segments, type Request } from "../request.js";
 import type { Binding, ExchangeType } from "../views.js";
@@ -57,8 +57,6 @@ export function bindingRequest(source: string, action: "bind" | "unbind", bindin
 
 export function routeRequest(exchange: string, value: unknown, options: RouteOptions): Request {
   const { routingKey, mandatory, ...others } = options;
-  if (isTimestamp(options.delayMs ?? 0)) warn(TIMESTAMP_WARNING);
-
   const body = { routing_key: routingKey, mandatory, message: encode({ ...others, value }) };
   return { ...exchangeRequest("POST", exchange, "route"), body, span: { topic: exchange } };
 }

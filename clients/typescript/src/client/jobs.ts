@@ -2,7 +2,7 @@
 
 import { setTimeout as sleep } from "node:timers/promises";
 
-import { checkFlag, checkNames, checkNoOptions, isObject, isTimestamp, TIMESTAMP_WARNING, warn } from "../checks.js";
+import { checkFlag, checkNames, checkNoOptions, checkNoTimestamp, isObject } from "../checks.js";
 import { JobConflictError, OutcomeUnknownError, UnavailableError, type MortarMQError } from "../errors.js";
 import { wholeMs } from "../message.js";
 import type { Nodes } from "../nodes.js";
@@ -112,7 +112,7 @@ export async function cancelJob(nodes: Nodes, args: unknown[]): Promise<Job> {
 
 export function rescheduleRequest(args: unknown[], delayMs: number): Request {
   const { request } = parse(args, ["group"]);
-  if (isTimestamp(delayMs)) warn(TIMESTAMP_WARNING);
+  checkNoTimestamp("delayMs", delayMs);
   const query = { ...request.query, delay_ms: wholeMs("delayMs", delayMs) };
   return { ...request, method: "POST", path: `${request.path}/reschedule`, query };
 }

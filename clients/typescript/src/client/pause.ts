@@ -1,6 +1,6 @@
 /** Pauses a consumer group. */
 
-import { checkNames, checkNoOptions, isObject, isTimestamp, warn } from "../checks.js";
+import { checkNames, checkNoOptions, checkNoTimestamp, isObject, warn } from "../checks.js";
 import { wholeMs } from "../message.js";
 import type { Nodes } from "../nodes.js";
 import { path, send } from "../request.js";
@@ -34,6 +34,6 @@ function bodyOf(options: PauseOptions): object | undefined {
   if (durationMs === undefined) return undefined;
 
   if (durationMs <= 0) throw new RangeError(`durationMs must be above 0, not ${durationMs}`);
-  if (isTimestamp(durationMs)) warn("a durationMs of over 30 years looks like a timestamp; it counts from now");
+  checkNoTimestamp("durationMs", durationMs);
   return { duration_ms: wholeMs("durationMs", durationMs) };
 }

@@ -27,7 +27,7 @@ export interface TaskOptions<Input = unknown> {
   maxLeasesPerKey?: number;
   /** The least time between the starts of two attempts with the same `key`; 0 for no limit. */
   keyIntervalMs?: number;
-  /** Whether a job supersedes the waiting ones that have an equal input, or the `key` that it is given. */
+  /** Whether a job supersedes the waiting ones that have an equal input, or an equal `uniqueKey`. */
   unique?: boolean;
   /** As `unique`, and delays each job by this time, so that only the last of a burst runs. */
   debounceMs?: number;

@@ -7,7 +7,7 @@ import { checkNames, isIntegerIn, warn } from "../checks.js";
 import { nodesOf, type Client } from "../client/index.js";
 import { produce } from "../client/publish.js";
 import { shared } from "../copies.js";
-import { checkIdempotencyKey, encodeBatch, type Outgoing } from "../message.js";
+import { checkIdempotencyKey, encodeBatch, HAS_DATE, type Outgoing } from "../message.js";
 import { encodeRow, insertPrepared } from "../outbox.js";
 import { BATCH_BYTES_MAX } from "../request.js";
 import { currentAttempt } from "../runner/attempt.js";
@@ -154,9 +154,9 @@ export class Producer {
   }
 
   /** Adds the key, the delay and the headers that the task implies. */
-  #jobOptions(given: EnqueueOptions, payload: unknown): JobOptions {
+  #jobOptions({ uniqueKey, ...given }: EnqueueOptions, payload: unknown): JobOptions {
     const { name, options } = this.#task;
-    const key = given.key ?? (isUnique(options) ? deriveKey(name, payload) : undefined);
+    const key = isUnique(options) ? (uniqueKey ?? deriveKey(name, payload)) : given.key;
     if (!key) return given;
     return { ...given, key, delayMs: given.delayMs ?? options.debounceMs, headers: headersOf(name, options) };
   }
@@ -180,9 +180,7 @@ export class Producer {
     if (debounceMs && (runAt ?? delayMs) !== undefined) {
       throw new TypeError(`the debounceMs of ${this.#task.name} delays each job, so omit delayMs and runAt`);
     }
-    if (key === "" && isUnique(this.#task.options)) {
-      throw new RangeError("an empty key supersedes no job; omit it to derive one from the input");
-    }
+    checkKeys(this.#task, options);
 
     if (key !== undefined && fair === false && !ordered && !this.#hasWarnedOfKey) {
       this.#hasWarnedOfKey = true;
@@ -231,15 +229,27 @@ export class Producer {
   }
 }
 
+/** Both options set the key of the message, but only `uniqueKey` lets one job supersede another. */
+function checkKeys({ name, options }: Definition, { key, uniqueKey }: EnqueueOptions): void {
+  if (!isUnique(options) && uniqueKey !== undefined) {
+    throw new TypeError(`${name}: uniqueKey has no effect without unique or debounceMs; pass key`);
+  }
+  if (isUnique(options) && key !== undefined) {
+    const remedy = "omit it, or pass `{ uniqueKey }` to supersede jobs whatever their input";
+    throw new TypeError(`${name}: a unique or debounced task takes no key; ${remedy}`);
+  }
+  if (uniqueKey === "") throw new RangeError("an empty key supersedes no job; omit it to derive one from the input");
+}
+
 function publishOptions<Options extends EnqueueOptions>(options: Options): Omit<Options, "runAt"> {
   if (!("runAt" in options)) return options;
   const { runAt, ...others } = options;
-  return runAt ? { ...others, delayMs: delayUntil(runAt) } : others;
+  return runAt ? { ...others, delayMs: delayUntil(runAt), [HAS_DATE]: true } : others;
 }
 
 /** The broker's limit on the messages of a batch, and on the jobs of a wait. */
 export const BATCH_MAX = 1000;
-const ENQUEUE_OPTIONS = ["runAt", "delayMs", "key", "priority", "ttlMs", "idempotencyKey"] as const;
-const OUTBOX_OPTIONS = ["connection", "table", "runAt", "delayMs", "key", "priority"] as const;
+const ENQUEUE_OPTIONS = ["runAt", "delayMs", "key", "uniqueKey", "priority", "ttlMs", "idempotencyKey"] as const;
+const OUTBOX_OPTIONS = ["connection", "table", "runAt", "delayMs", "key", "uniqueKey", "priority"] as const;
 /** Also those of a follow-up. */
-export const CHILD_OPTIONS = ["runAt", "delayMs", "key", "priority", "ttlMs"] as const;
+export const CHILD_OPTIONS = ["runAt", "delayMs", "key", "uniqueKey", "priority", "ttlMs"] as const;

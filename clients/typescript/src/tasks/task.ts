@@ -42,11 +42,13 @@ export interface RunningJob extends Context {
 export interface EnqueueOptions extends Omit<PublishOptions, "headers"> {
   /** When the job is due, in place of `delayMs`. A time in the past means now. */
   runAt?: Date;
-  /**
-   * Usually the tenant: keys take turns, and `ordered` and the limits per key apply to each.
-   * If the task has `unique` or `debounceMs`, the job supersedes such jobs with this key, whatever their input.
-   */
+  /** Usually the tenant: keys take turns, and `ordered` and the limits per key apply to each. */
   key?: string;
+  /**
+   * Takes the place of `key` if the task has `unique` or `debounceMs`.
+   * The job supersedes the waiting ones with this key, whatever their input.
+   */
+  uniqueKey?: string;
   /** Higher ones run first; from 0, the default, to the task's `maxPriority`. */
   priority?: number;
 }

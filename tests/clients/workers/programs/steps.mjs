@@ -73,8 +73,9 @@ class Interpreter {
     return this.step.sleepUntil(name, new Date(at_ms));
   }
 
-  async start({ name, task, script, key, delay_ms }) {
-    const child = await this.step.start(name, tasks.get(task), { script }, { key, delayMs: delay_ms });
+  async start({ name, task, script, key, unique_key, delay_ms }) {
+    const options = { key, uniqueKey: unique_key, delayMs: delay_ms };
+    const child = await this.step.start(name, tasks.get(task), { script }, options);
     this.handles.set(name, child);
     return child.id;
   }

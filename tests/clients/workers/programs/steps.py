@@ -67,8 +67,8 @@ def describe(value):
     }
 
 
-def enqueuer(task, key=None, delay_ms=None):
-    return tasks[task].options(key=key, delay=delay_ms and delay_ms / 1000)
+def enqueuer(task, key=None, unique_key=None, delay_ms=None):
+    return tasks[task].options(key=key, unique_key=unique_key, delay=delay_ms and delay_ms / 1000)
 
 
 class Interpreter:

@@ -9,7 +9,7 @@ from enum import Enum
 from typing import Any, cast
 
 from .. import views
-from .._durations import Duration, milliseconds, seconds, warning_for_delay
+from .._durations import Duration, from_now, milliseconds, seconds
 from .._retry import Request
 from ..errors import JobConflictError, NotFoundError, OutcomeUnknownError, UnavailableError, UnreachableError
 from ..message import DeadLetter, Message, Published, log
@@ -96,11 +96,7 @@ def reschedule(
             raise TypeError("reschedule needs a delay, in seconds or as a timedelta")
         return (yield from reschedule(topic, _OMITTED, position, group=group))
 
-    delay_ms = milliseconds("delay", delay)
-    if warning := warning_for_delay(delay_ms):
-        log.warning("%s", warning)
-
-    query = {"group": group, "delay_ms": delay_ms}
+    query = {"group": group, "delay_ms": milliseconds("delay", from_now("delay", delay))}
     return cast(views.Job, (yield _request("POST", topic, position, "/reschedule", query)))
 
 
@@ -157,10 +153,7 @@ def pause(topic: str, group: str = "default", *, duration: Duration | None = Non
     if duration is None:
         return cast(views.Group, (yield request))
 
-    duration_ms = milliseconds("duration", duration)
-    if warning := warning_for_delay(duration_ms):
-        log.warning("%s", warning)
-
+    duration_ms = milliseconds("duration", from_now("duration", duration))
     paused: views.Group = yield replace(request, body={"duration_ms": duration_ms})
     if paused.get("paused") and "resumes_in_ms" not in paused:
         log.warning("%s/%s: is paused until `resume`, because a duration never shortens a pause", topic, group)

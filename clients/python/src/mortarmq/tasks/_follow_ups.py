@@ -4,7 +4,7 @@ import json
 import threading
 import time
 from collections.abc import Mapping
-from datetime import datetime
+from datetime import datetime, timedelta
 from typing import Any, NamedTuple
 
 from .._database import outbox
@@ -46,7 +46,7 @@ class FollowUps:
 
         # The function may change the arguments after this call.
         copy = json.loads(encode_json(payload).encode())
-        (message,) = encode_batch([Outgoing(copy, **{name: it for name, it in options.items() if name != "run_at"})])
+        (message,) = encode_batch([Outgoing(copy, **publish_options(options))])
         if outbox.add_span_context:
             message = outbox.add_span_context(message)
 
@@ -75,5 +75,17 @@ class FollowUps:
         return prepare_for_jobs(self.task, priority)
 
 
+def publish_options(given: Mapping[str, Any]) -> dict[str, Any]:
+    """The options of a job, with a delay from now in place of `run_at`."""
+    options = dict(given)
+    if run_at := options.pop("run_at", None):
+        options["delay"] = _delay(run_at)
+    return options
+
+
 def _delay_ms(run_at: datetime) -> int:
-    return milliseconds("run_at", max(run_at.timestamp() - time.time(), 0))
+    return milliseconds("run_at", _delay(run_at))
+
+
+def _delay(run_at: datetime) -> timedelta:
+    return timedelta(seconds=max(run_at.timestamp() - time.time(), 0))

@@ -88,7 +88,7 @@ class App:
             fair: Whether the keys of its jobs take turns, as they do in a new topic.
             max_leases_per_key: How many jobs with the same `key` all workers together run at once.
             key_interval: The least time between the starts of two attempts with the same `key`.
-            unique: Whether a job supersedes the waiting ones that have equal arguments, or the `key` that it is given.
+            unique: Whether a job supersedes the waiting ones that have equal arguments, or an equal `unique_key`.
             debounce: As `unique`, and delays each job by this time, so that only the last of a burst runs.
             lease: How long the job of a worker that has died waits for its retry.
             ordered: Whether jobs with the same `key` run one at a time, in order.

@@ -17,7 +17,7 @@ A name has at most 200 bytes, a value 64 KiB, and a job 100,000 names and 16 MiB
 import functools
 import threading
 from collections.abc import Awaitable, Callable, Iterable
-from datetime import datetime
+from datetime import datetime, timedelta
 from typing import Any, Concatenate, Literal, ParamSpec, Protocol, TypeAlias, TypeVar, cast, overload
 
 from .._durations import Duration, milliseconds, seconds
@@ -105,20 +105,20 @@ async def arun(name: str, function: Callable[P, Awaitable[R]], /, *args: P.args,
 
 def sleep(name: str, duration: Duration) -> None:
     """Postpones the job for `duration` seconds from the first run that gets here. It holds no slot meanwhile."""
-    complete(_sleep(_blocking(name), seconds("duration", duration)))
+    complete(_sleep(_blocking(name), duration))
 
 
 async def asleep(name: str, duration: Duration) -> None:
-    await _sleep(_async(name), seconds("duration", duration))
+    await _sleep(_async(name), duration)
 
 
 def sleep_until(name: str, when: datetime) -> None:
     """As `sleep`, until a time that has a time zone. A time that has passed means now."""
-    complete(_sleep(_blocking(name), _seconds_until(when)))
+    complete(_sleep(_blocking(name), _time_until(when)))
 
 
 async def asleep_until(name: str, when: datetime) -> None:
-    await _sleep(_async(name), _seconds_until(when))
+    await _sleep(_async(name), _time_until(when))
 
 
 def start(name: str, task: _Child[P, R], /, *args: P.args, **kwargs: P.kwargs) -> Job[R]:
@@ -269,7 +269,7 @@ def _current_steps(*, blocks: bool = False) -> Steps:
     return execution.steps
 
 
-async def _sleep(step: OpenStep, duration: float) -> None:
+async def _sleep(step: OpenStep, duration: Duration) -> None:
     until_ms = now_ms() + _delay_ms("duration", duration)
     async with step:
         await step.steps.sleep(step, until_ms)
@@ -315,15 +315,15 @@ async def _load(step: OpenStep, default: object) -> Any:
 
 def _delay_ms(name: str, duration: Duration) -> int:
     """A time that has passed means now. `Postpone` checks the rest of the range."""
-    return milliseconds(name, Postpone(max(seconds(name, duration), 0)).delay)
+    return milliseconds(name, Postpone(0 if seconds(name, duration) < 0 else duration).delay)
 
 
-def _seconds_until(when: datetime) -> float:
+def _time_until(when: datetime) -> timedelta:
     if not isinstance(when, datetime):
         raise TypeError(f"when must be a datetime, not {type(when).__name__}")
     if when.utcoffset() is None:
         raise ValueError("when must have a time zone, as in `datetime.now(UTC)`")
-    return when.timestamp() - now_ms() / 1000
+    return timedelta(seconds=when.timestamp() - now_ms() / 1000)
 
 
 def _inputs(task: Enqueuer[..., Any], inputs: Iterable[T]) -> Iterable[T]:

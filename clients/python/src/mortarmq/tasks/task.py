@@ -2,7 +2,6 @@
 
 import functools
 import itertools
-import time
 from collections.abc import AsyncIterator, Callable, Coroutine, Iterable, Iterator, Mapping, Sequence
 from datetime import datetime
 from typing import Any, Generic, NoReturn, ParamSpec, Protocol, TypeVar, cast, overload
@@ -17,6 +16,7 @@ from ..errors import NotFoundError, Reject
 from ..message import Outgoing, log
 from ._checks import check_dead_handler
 from ._definition import GROUP, Definition
+from ._follow_ups import publish_options
 from ._registry import Registry
 from ._runner.execution import current_execution
 from ._steps.inline import call_directly
@@ -125,6 +125,7 @@ class Enqueuer(Generic[P, R]):
         run_at: datetime | None = None,
         delay: Duration | None = None,
         key: str | None = None,
+        unique_key: str | None = None,
         priority: int | None = None,
         ttl: Duration | None = None,
         idempotency_key: str | None = None,
@@ -139,6 +140,7 @@ class Enqueuer(Generic[P, R]):
         run_at: datetime | None = None,
         delay: Duration | None = None,
         key: str | None = None,
+        unique_key: str | None = None,
         priority: int | None = None,
     ) -> "OutboxEnqueuer[P]": ...
 
@@ -148,6 +150,7 @@ class Enqueuer(Generic[P, R]):
         run_at: datetime | None = None,
         delay: Duration | None = None,
         key: str | None = None,
+        unique_key: str | None = None,
         priority: int | None = None,
         ttl: Duration | None = None,
         idempotency_key: str | None = None,
@@ -159,8 +162,9 @@ class Enqueuer(Generic[P, R]):
         Args:
             run_at: When the job is due, as an aware `datetime`. The past means now.
             delay: Seconds until the job is due, in place of `run_at`.
-            key: Usually the tenant: keys take turns, and `ordered` and the limits per key apply to each. If the task
-                has `unique` or `debounce`, the job supersedes such jobs with this key, whatever their arguments.
+            key: Usually the tenant: keys take turns, and `ordered` and the limits per key apply to each.
+            unique_key: Takes the place of `key` if the task has `unique` or `debounce`. The job supersedes the waiting
+                ones with this key, whatever their arguments.
             priority: From 0 to the task's `max_priority`. Higher ones run first among the jobs of this task.
             ttl: Seconds from the enqueue after which the job is dropped if it has not started.
             idempotency_key: A repeat of this key returns the first job, by default for 5 minutes.
@@ -171,7 +175,7 @@ class Enqueuer(Generic[P, R]):
         given = {
             "run_at": run_at,
             "delay": delay,
-            "key": key,
+            "key": _given_key(self._definition, key, unique_key),
             "priority": priority,
             "ttl": ttl,
             "idempotency_key": idempotency_key,
@@ -189,7 +193,7 @@ class Enqueuer(Generic[P, R]):
         payload = task.codec.encode_arguments(args, kwargs)
         options = _job_options(task, self._options, payload)
         published = yield from _store(
-            task, options, lambda: operations.publish(task.name, payload, **_publish_options(options))
+            task, options, lambda: operations.publish(task.name, payload, **publish_options(options))
         )
         return Job(published.id, self._registry)
 
@@ -229,7 +233,7 @@ class Enqueuer(Generic[P, R]):
     def _store_all(
         self, payloads: Sequence[Mapping[str, object]], send: Callable[[list[Outgoing]], Operation[T]]
     ) -> Operation[T]:
-        shared = _publish_options(self._options)
+        shared = publish_options(self._options)
         shared.pop("idempotency_key", None)
         messages = [Outgoing(payload, **_job_options(self._definition, shared, payload)) for payload in payloads]
         return _store(self._definition, shared, lambda: send(messages))
@@ -275,7 +279,7 @@ class OutboxEnqueuer(Generic[P]):
         task = self._definition
         payload = task.codec.encode_arguments(args, kwargs)
         options = _job_options(task, self._options, payload)
-        row = outbox.encode_row(task.name, payload, **_publish_options(options))
+        row = outbox.encode_row(task.name, payload, **publish_options(options))
 
         # The relay creates no topic, so the row would be stuck without one.
         yield from prepare_for_jobs(task, options.get("priority", 0))
@@ -358,11 +362,19 @@ def _store(task: Definition, options: Mapping[str, Any], publish: Callable[[], O
         return (yield from publish())
 
 
-def _publish_options(given: Mapping[str, Any]) -> dict[str, Any]:
-    options = dict(given)
-    if run_at := options.pop("run_at", None):
-        options["delay"] = max(run_at.timestamp() - time.time(), 0)
-    return options
+def _given_key(task: Definition, key: str | None, unique_key: str | None) -> str | None:
+    """Both options set the key of the message, but only `unique_key` lets one job supersede another."""
+    if not task.is_unique:
+        if unique_key is not None:
+            raise TypeError(f"{task.name}: unique_key has no effect without unique or debounce; pass `key`")
+        return key
+
+    if key is not None:
+        remedy = "omit it, or write `options(unique_key=...)` to supersede jobs whatever their arguments"
+        raise TypeError(f"{task.name}: a unique or debounced task takes no key; {remedy}")
+    if unique_key == "":
+        raise ValueError(f"{task.name}: an empty key supersedes no job; omit it to derive one from the arguments")
+    return unique_key
 
 
 def _check_options(task: Definition, options: Mapping[str, Any]) -> None:
@@ -385,8 +397,6 @@ def _check_options(task: Definition, options: Mapping[str, Any]) -> None:
 
     if task.debounce and ("delay" in options or "run_at" in options):
         raise TypeError(f"{task.name}: its debounce delays each job, so omit delay and run_at")
-    if task.is_unique and options.get("key") == "":
-        raise ValueError(f"{task.name}: an empty key supersedes no job; omit it to derive one from the arguments")
 
     is_key_unused = task.options.get("fair") is False and not task.options.get("ordered")
     if "key" in options and is_key_unused and not task.has_warned_of_key:

@@ -2,15 +2,7 @@
 
 import { types } from "node:util";
 
-import {
-  checkFlag,
-  checkNames,
-  checkNoOptions,
-  DELAY_MAX_MS,
-  isTimestamp,
-  TIMESTAMP_WARNING,
-  warn,
-} from "../../checks.js";
+import { checkFlag, checkNames, checkNoOptions, checkNoTimestamp, DELAY_MAX_MS } from "../../checks.js";
 import { surround, type Middleware } from "../../runner/middleware.js";
 import { JobHandle, ResultTimeoutError } from "../job.js";
 import { CHILD_OPTIONS, childOf } from "../producer.js";
@@ -66,7 +58,7 @@ export class Steps implements Step {
     if (!Number.isFinite(delayMs) || delayMs > DELAY_MAX_MS) {
       throw new RangeError(`delayMs must be a number of at most ${DELAY_MAX_MS}, not ${delayMs}`);
     }
-    if (isTimestamp(delayMs)) warn(TIMESTAMP_WARNING);
+    checkNoTimestamp("delayMs", delayMs);
     await this.#sleep(name, Date.now() + Math.ceil(Math.max(delayMs, 0)));
   }
 
@@ -101,6 +93,7 @@ export class Steps implements Step {
     checkFlag("returnExceptions", returnExceptions);
     // A timeout that is computed from a date can be negative once the job resumes.
     if (!(timeoutMs >= -Infinity)) throw new RangeError(`timeoutMs must be a number, not ${timeoutMs}`);
+    checkNoTimestamp("timeoutMs", timeoutMs);
 
     const jobs: unknown[] = Array.isArray(given) ? [...(given as unknown[])] : [given];
     if (!jobs.every((job) => job instanceof JobHandle)) {

@@ -9,7 +9,7 @@ from contextlib import suppress
 from contextvars import copy_context
 
 from ..._consumer.handler import OUTAGE_PAUSE, InheritedPoolError, is_outage
-from ..._durations import milliseconds, warning_for_delay
+from ..._durations import milliseconds
 from ..._retry import encode_json
 from ...client import Client
 from ...errors import HandlerTimeoutError, Postpone, Reject, Retry
@@ -177,8 +177,6 @@ def _ack(execution: Execution, result: object) -> Settlement:
 
 def _postpone(execution: Execution, postponement: Postpone) -> Settlement:
     delay_ms = milliseconds("delay", postponement.delay)
-    if warning := warning_for_delay(delay_ms):
-        execution.log.warning("is postponed, but %s", warning)
     return Settlement("postpone", delay_ms=delay_ms, pauses_task=postponement.pause_task and delay_ms > 0)
 
 
