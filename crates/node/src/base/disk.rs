@@ -23,7 +23,7 @@ pub struct DiskState {
     pub missing_bytes: u64,
     /// The free space below which it becomes low.
     pub low_bytes: u64,
-    /// While space is low, the segment data that the disk and its reserve can take before a checkpoint would lose its room.
+    /// While space is low, the segment data that this replica's share of the disk and its reserve can take before a checkpoint would lose its room.
     /// `None` if space is not low, or there is no reserve.
     pub segment_room_bytes: Option<u64>,
 }

@@ -24,6 +24,8 @@ pub struct DiskSpace {
     waiting: AtomicU32,
     /// The largest state snapshot that a checkpoint of any replica has had since the start.
     snapshot_bytes: AtomicU64,
+    /// Has one further reference for each replica.
+    shares: Arc<()>,
 }
 
 /// A callback for disk space events.
@@ -97,7 +99,8 @@ impl DiskSpace {
         let reserve = Reserve::open(Arc::clone(&disk), data_dir, options)?;
         let (reported, waiting, snapshot_bytes) = (Mutex::new(None), AtomicU32::new(0), AtomicU64::new(0));
         let listener = Box::new(listener);
-        Ok(Self { disk, data_dir: data_dir.to_path_buf(), reserve, listener, reported, waiting, snapshot_bytes })
+        let (data_dir, shares) = (data_dir.to_path_buf(), Arc::default());
+        Ok(Self { disk, data_dir, reserve, listener, reported, waiting, snapshot_bytes, shares })
     }
 
     /// The directory.
@@ -156,12 +159,19 @@ impl DiskSpace {
         self.snapshot_bytes.fetch_max(bytes, Ordering::Relaxed);
     }
 
-    /// The space for segment data, without that which is kept for a checkpoint and for the settles of the last leases.
+    /// Counts a replica among those that share the room for segment data, until the result is dropped.
+    #[must_use]
+    pub fn share(&self) -> Arc<()> {
+        Arc::clone(&self.shares)
+    }
+
+    /// The space for one replica's segment data, without that which is kept for a checkpoint and for the settles of the last leases.
     fn segment_room(&self, free_bytes: u64) -> Option<u64> {
         let reserve_bytes = self.reserve.options().bytes;
         // A snapshot that outgrows the reserve must not stop all deliveries as soon as space is low.
         let kept_bytes = (reserve_bytes / 8 + self.snapshot_bytes.load(Ordering::Relaxed)).min(reserve_bytes / 2);
-        (reserve_bytes > 0).then(|| (free_bytes + self.reserve.held_bytes()).saturating_sub(kept_bytes))
+        let replicas = (Arc::strong_count(&self.shares) as u64 - 1).max(1);
+        (reserve_bytes > 0).then(|| (free_bytes + self.reserve.held_bytes()).saturating_sub(kept_bytes) / replicas)
     }
 
     /// Measures the free space, and tells the listener of a change.

@@ -24,6 +24,7 @@ use crate::api::output::SegmentWork;
 pub struct SegmentWorkWriter {
     segments: Segments,
     disk_space: Arc<DiskSpace>,
+    _share: Arc<()>,
     ticket: Option<u64>,
     staging: Staging,
 }
@@ -74,7 +75,7 @@ impl SegmentWorkWriter {
     #[must_use]
     pub fn new(segments: Segments, unwritten: Option<u64>, disk_space: Arc<DiskSpace>) -> Self {
         let staging = segments.writer.staging();
-        Self { segments, disk_space, ticket: unwritten, staging }
+        Self { segments, _share: disk_space.share(), disk_space, ticket: unwritten, staging }
     }
 
     /// Returns a reader of the written data. Clone it to read from any number of threads.

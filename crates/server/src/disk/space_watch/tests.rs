@@ -70,6 +70,15 @@ fn rule_8_low_and_recovered_space_are_reported() {
 }
 
 #[test]
+fn rule_8_replicas_share_the_room_for_segments() {
+    let mut fixture = Fixture::new();
+    let _shares = [fixture.disk_space.share(), fixture.disk_space.share()];
+    fixture.leave_free(0);
+    fixture.disk_space.check();
+    assert_eq!(fixture.reported().pop().and_then(|state| state.segment_room_bytes), Some(7 * MIB));
+}
+
+#[test]
 fn rule_8_reserve_use_is_reported_immediately() {
     let mut fixture = Fixture::new();
     fixture.check();
