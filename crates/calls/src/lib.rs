@@ -28,7 +28,7 @@ pub use admin::declarations::{
     WorkerHeartbeat,
 };
 pub use admin::jobs::{
-    JobAddress, JobChange, JobFilter, JobPositions, JobResponse, JobSummary, SavedTotals, SavedValues,
+    JobAddress, JobChange, JobFilter, JobPositions, JobResponse, JobSummary, OpenCancel, SavedTotals, SavedValues,
 };
 pub use admin::moves::{MoveCall, MoveResponse};
 pub use admin::nodes::{NewShards, NodeChange, NodeEdit, PEERS_MAX, SizeRule};

@@ -162,6 +162,7 @@ responses! {
         Workers(Vec<crate::WorkerPart>),
         TaskFindings(crate::TaskFindings),
         WaitingParents(Vec<crate::WaitingParent>),
+        OpenCancels(Vec<crate::OpenCancel>),
     }
     other {
         /// The operation has no result to describe.

@@ -158,6 +158,8 @@ impl Server {
         let events = replica.as_ref().map(|replica| replica.events.clone());
         let shared = Arc::new(Shared::new(events, inboxes, &config, Arc::clone(&machine.metrics), status));
         runtime.spawn(Arc::clone(&shared.queue).revalidate_schedules());
+        let (status, node_id) = (Arc::clone(&shared.status), config.node_id);
+        runtime.spawn(Arc::clone(&shared.queue).finish_cancels(move || status.leadership().leader == Some(node_id)));
         peer.iter().for_each(|peer| peer.share_registry(&shared.queue));
 
         let (alive, all_closed) = mpsc::channel(1);

@@ -2,6 +2,7 @@
 //!
 //! A parent keeps the history of those jobs, and so their results, from retention. The leader wakes a waiting parent with the command
 //! `Wake`. The order and the step of each child are only in the parent's [history](crate::ledger::StartedChildren), which outlasts its end.
+//! A node cancels them from there, over many commits, so such a cancel stays open here until a node has finished it.
 //!
 //! # Invariants
 //! 1. Each parent belongs to a group and a partition of the topic.
@@ -38,6 +39,14 @@ pub struct JobRun {
     pub count: u16,
 }
 
+/// The terms of a parent's cancel that may not have reached all its descendants.
+#[derive(Clone, Debug, PartialEq, Eq, serde::Deserialize, serde::Serialize)]
+pub struct CancelTerms {
+    pub stops_running: bool,
+    /// The token or user whose grants apply; empty if no credentials were required.
+    pub caller: String,
+}
+
 /// The parents of one topic. The maps are persistent, so a snapshot shares them.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Parents {
@@ -46,6 +55,8 @@ pub struct Parents {
     /// The delivery that has postponed each waiting parent.
     pub(crate) waiting: OrdMap<Parent, DeliveryId>,
     pub(crate) steps: OrdMap<(Parent, String), Arc<[JobRun]>>,
+    /// The open cancels, which outlast the other rows of their parents.
+    pub(crate) cancels: OrdMap<Parent, CancelTerms>,
     kept: OrdMap<(TopicIncarnation, Partition, Seq), u32>,
     run_count: usize,
 }
@@ -89,7 +100,12 @@ impl Parents {
     /// Whether the topic has no parent.
     #[must_use]
     pub fn is_empty(&self) -> bool {
-        self.steps.is_empty() && self.last_starts.is_empty() && self.waiting.is_empty()
+        self.steps.is_empty() && self.last_starts.is_empty() && self.waiting.is_empty() && self.cancels.is_empty()
+    }
+
+    /// The cancels that no node has finished.
+    pub fn open_cancels(&self) -> impl Iterator<Item = (&Parent, &CancelTerms)> {
+        self.cancels.iter()
     }
 
     /// The waiting parents from `first` on, ascending.
@@ -136,14 +152,10 @@ impl Parents {
         self.remove_steps(keys);
     }
 
-    /// Forgets a range of parents, and returns the jobs that they have named.
+    /// Forgets a range of parents, except for their open cancels, and returns the jobs that they have named.
     pub(crate) fn remove(&mut self, parents: Range<Parent>) -> Vec<JobRun> {
-        for parent in Vec::from_iter(self.last_starts.range(parents.clone()).map(|(parent, _)| *parent)) {
-            self.last_starts.remove(&parent);
-        }
-        for parent in Vec::from_iter(self.waiting.range(parents.clone()).map(|(parent, _)| *parent)) {
-            self.waiting.remove(&parent);
-        }
+        remove_range(&mut self.last_starts, parents.clone());
+        remove_range(&mut self.waiting, parents.clone());
 
         let steps = self.steps.range((parents.start, String::new())..(parents.end, String::new()));
         self.remove_steps(steps.map(|(key, _)| key.clone()).collect())
@@ -158,7 +170,7 @@ impl Parents {
         assert!(rebuilt.kept == self.kept && rebuilt.run_count == self.run_count, "parents, invariant 2");
 
         let parents = self.last_starts.keys().chain(self.waiting.keys()).chain(self.steps.keys().map(|key| &key.0));
-        for parent in parents {
+        for parent in parents.chain(self.cancels.keys()) {
             assert!(belongs(*parent), "parents, invariant 1: {parent:?}");
         }
     }
@@ -189,6 +201,12 @@ impl Parents {
     }
 }
 
+pub(crate) fn remove_range<V: Clone>(table: &mut OrdMap<Parent, V>, parents: Range<Parent>) {
+    for parent in Vec::from_iter(table.range(parents).map(|(parent, _)| *parent)) {
+        table.remove(&parent);
+    }
+}
+
 impl Topic {
     /// Whether the topic has the group and the partition of a parent.
     pub(crate) fn may_have(&self, parent: Parent) -> bool {
@@ -211,6 +229,12 @@ impl State {
     #[must_use]
     pub fn parents_of(&self, group: GroupId) -> Option<&Parents> {
         Some(&self.topics[&self.groups.get(&group)?.topic].parents)
+    }
+
+    /// Whether a job has been canceled, and no node has finished with its descendants.
+    #[must_use]
+    pub fn has_open_cancel(&self, parent: Parent) -> bool {
+        self.parents_of(parent.group).is_some_and(|parents| parents.cancels.contains_key(&parent))
     }
 
     /// As [`Self::parents_of`], for a group that exists.

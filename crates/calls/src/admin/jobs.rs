@@ -2,11 +2,12 @@
 
 use mortarmq_admin_api::{JobState, JobView};
 use mortarmq_shard::command::JobAction;
+use mortarmq_shard::parents::CancelTerms;
 use mortarmq_types::{Partition, Seq, TopicIncarnation};
 use serde::{Deserialize, Serialize};
 
 /// Identifies a job.
-#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Deserialize, Serialize)]
 pub struct JobAddress {
     pub topic: String,
     /// The group's name; `None` for the topic's only group, or else its queue.
@@ -53,6 +54,16 @@ pub struct JobChange {
     pub action: JobAction,
     /// A random number, not 0, by which a retry finds that its first attempt was applied.
     pub request_id: u64,
+    /// For a cancel that the job's descendants are to follow, the caller as in [`CancelTerms`]. Needs apply version 6.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub tree_caller: Option<String>,
+}
+
+/// The cancel of a job that may not have reached all its descendants.
+#[derive(Clone, Debug, Deserialize, Serialize)]
+pub struct OpenCancel {
+    pub job: JobAddress,
+    pub terms: CancelTerms,
 }
 
 /// The response to a query or change of a job.
@@ -70,6 +81,9 @@ pub struct JobResponse {
     /// The dead letter that holds the message of a redriven job, which can outlive the original.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub redriven_from: Option<Seq>,
+    /// After a change, whether the job has an [`OpenCancel`].
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_open_cancel: bool,
 }
 
 /// The values that a job has saved.

@@ -62,6 +62,12 @@ table! {
         audit: change.audit(),
     }
 
+    /// Notes that the cancel of a job has reached its descendants. Needs apply version 6.
+    CloseCancel(job: JobAddress) -> () {
+        target: Target::Topic(&job.topic),
+        audit: None,
+    }
+
     /// Redrives the dead letter of one job, without waiting for room or for another redrive.
     RetryJob {
         job: JobAddress,

@@ -55,6 +55,11 @@ table! {
         target: Target::AllShards, audience: Audience::AnyGrant
     }
 
+    /// Some of the cancels that no node has finished. Needs apply version 6.
+    OpenCancels -> Vec<crate::OpenCancel> {
+        target: Target::AllShards, audience: Audience::Admins
+    }
+
     /// Totals over the selected tasks, and the first of them in each shard.
     Tasks(selection: crate::TaskSelection) -> api::TasksView {
         target: Target::topic_or_all(selection.name.as_deref()), audience: Audience::AnyGrant

@@ -94,6 +94,7 @@ fn add(all: &mut QueryResponse, more: QueryResponse) {
             all.stalls.extend(more.stalls);
         }
         (QueryResponse::WaitingParents(all), QueryResponse::WaitingParents(more)) => all.extend(more),
+        (QueryResponse::OpenCancels(all), QueryResponse::OpenCancels(more)) => all.extend(more),
         (QueryResponse::Tasks(all), QueryResponse::Tasks(more)) => all.add(more),
         (QueryResponse::Workers(all), QueryResponse::Workers(more)) => all.extend(more),
         (QueryResponse::Schedules(all), QueryResponse::Schedules(more)) => {

@@ -15,7 +15,7 @@ use crate::admin::changes::{
 };
 use crate::admin::declarations;
 use crate::admin::groups::{group_change, pause_change, timed_pause};
-use crate::admin::jobs::job_change;
+use crate::admin::jobs::{cancels, job_change};
 use crate::admin::operations::{group_deletion, propose_for_groups, purge, seek};
 use crate::admin::queries::Requester;
 use crate::api::config::Now;
@@ -101,7 +101,8 @@ impl Node {
                 rewind.as_ref().map_or(Ok(()), |_| base.check_version(Rule::RetryFromStep.version()))?;
                 self.redrives.begin_retry(&mut engine.base, id, job, dead_letter, rewind);
             }
-            Op::Job(change) => propose_change(engine, id, job_change(base, &change)?)?,
+            Op::Job(change) => propose_change(engine, id, job_change(base, change)?)?,
+            Op::CloseCancel(job) => propose_change(engine, id, cancels::close(state, &job)?)?,
 
             Op::ChangeTopic { topic, settings } => propose_change(engine, id, topic_change(state, &topic, &settings)?)?,
             Op::DeleteTopic { name } => propose_change(engine, id, topic_deletion(name))?,

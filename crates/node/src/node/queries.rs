@@ -6,7 +6,7 @@ use mortarmq_calls::{Failure, MoveResponse, Query, QueryResponse};
 use mortarmq_shard::state::Topic;
 use mortarmq_types::{Mutant, NodeId};
 
-use crate::admin::jobs::{RecentEvents, Timing, job_summaries, maybe_canceled};
+use crate::admin::jobs::{RecentEvents, Timing, cancels, job_summaries, maybe_canceled};
 use crate::admin::queries::{PendingRead, Requester, ResponseKind};
 use crate::admin::tasks::findings::view as task_findings;
 use crate::admin::{Admin, group_load, group_view, summary, tasks};
@@ -152,6 +152,7 @@ impl Node {
             Query::Findings { visible } => task_findings(engine, consumers, admin, since, visible.as_ref()).view.into(),
             Query::TaskFindings { visible } => task_findings(engine, consumers, admin, since, visible.as_ref()).into(),
             Query::WaitingParents { visible, stalls } => records.waiting_parents(base, visible.as_ref(), stalls).into(),
+            Query::OpenCancels => cancels::open(state).into(),
             Query::Tasks(selection) => tasks::view::list(base, consumers, admin, selection).into(),
             Query::Workers { visible, task } => {
                 records.workers(base, consumers, visible.as_ref(), task.as_deref()).into()

@@ -104,6 +104,16 @@ impl Queue {
         }
     }
 
+    /// The rights of the token or user with a name; none if it has been removed.
+    pub(crate) fn rights_named(&self, name: &str) -> Rights {
+        // Only a request that needed no credentials has no name.
+        if name.is_empty() || self.access.is_open() {
+            return Rights::all();
+        }
+        let token = self.access.token_named(name).map(|(rights, _)| rights);
+        token.or_else(|| self.account(name)).unwrap_or_else(Rights::none)
+    }
+
     /// The rights of a user as this node knows them. The configuration takes precedence over the catalog.
     fn account(&self, name: &str) -> Option<Rights> {
         if self.access.defines(name) {

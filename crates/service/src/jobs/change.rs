@@ -32,13 +32,24 @@ impl Queue {
         job: JobAddress,
         action: JobAction,
     ) -> Result<(Position, JobResponse), Failure> {
+        self.submit_change(caller, job, action, None).await
+    }
+
+    /// As [`Self::change_job`], with the `tree_caller` of [`JobChange`].
+    pub(super) async fn submit_change(
+        &self,
+        caller: &Caller,
+        job: JobAddress,
+        action: JobAction,
+        tree_caller: Option<String>,
+    ) -> Result<(Position, JobResponse), Failure> {
         if matches!(action, JobAction::Reschedule { delay_ms } if delay_ms > AGE_MAX_MS) {
             let text = format!("a delay may be at most {AGE_MAX_MS} ms (100 years)");
             return Err(Failure::new(ErrorCode::MalformedPayload, text));
         }
         let _slot = self.authorize_job_change(caller, &job.topic).await?;
 
-        let operation = AdminOperation::Job(JobChange { job, action, request_id: random_id()? });
+        let operation = AdminOperation::Job(JobChange { job, action, request_id: random_id()?, tree_caller });
         let audit = Audit::from_operation(&caller.rights, &operation);
         let (position, mut response) = typed::<Box<JobResponse>>(self.run_operation(operation, audit).await?)?;
 

@@ -27,8 +27,11 @@ pub struct TreeCancel {
     pub action: JobAction,
     /// Whether the caller has asked for the children. Otherwise a job without any gets the response of a plain cancel.
     pub is_requested: bool,
-    /// The time at which the request returns its counts so far. The cancel goes on.
-    pub deadline: Instant,
+}
+
+impl TreeCancel {
+    /// The time after which a request returns its counts so far. The cancel goes on.
+    pub(super) const RESPONSE_TIME_MAX: Duration = Duration::from_secs(10);
 }
 
 /// The value in which a worker of 0.5.0 has named the children that it published itself.
@@ -51,7 +54,7 @@ type Changed = (Position, JobResponse);
 
 impl Queue {
     /// Cancels a job, then its unfinished children, and theirs. The parent comes first, so that it starts no further child. If it is
-    /// canceled already, the request continues with its children.
+    /// canceled already, the request continues with its children. If this node stops first, [another](Self::finish_cancels) does.
     ///
     /// # Errors
     /// With the outcome `unknown`, any of them may be canceled. The request is safe to repeat.
@@ -59,32 +62,45 @@ impl Queue {
         self: &Arc<Self>,
         caller: &Caller,
         job: JobAddress,
-        TreeCancel { action, is_requested, deadline }: TreeCancel,
+        terms: TreeCancel,
     ) -> Result<Changed, Failure> {
         let (queue, caller) = (Arc::clone(self), caller.clone());
-        let cancel = move |report: watch::Sender<_>| async move {
-            let (position, response) = queue.change_job(&caller, job.clone(), action).await?;
-            if response.view.state != JobState::Canceled {
-                return Ok((position, response));
-            }
+        let cancel = move |report| async move { queue.cancel_tree(&caller, job, terms, &report).await };
+        self.run_to_end(cancel).await
+    }
 
-            let children = queue.children_of(&response, job).await.map_err(|failure| {
-                let message = format!("the job is canceled, but its children are not: {}", failure.message);
+    pub(super) async fn cancel_tree(
+        &self,
+        caller: &Caller,
+        job: JobAddress,
+        TreeCancel { action, is_requested }: TreeCancel,
+        report: &watch::Sender<Option<Changed>>,
+    ) -> Result<Changed, Failure> {
+        let name = self.has(Rule::ParentsKnowChildren).then(|| caller.rights.name().unwrap_or_default().to_owned());
+        let (position, response) = self.submit_change(caller, job.clone(), action, name).await?;
+        let children = match response.view.state {
+            JobState::Canceled => self.children_of(&response, job.clone()).await.map_err(|failure| {
+                let message = format!("the job is canceled, but its children are not yet: {}", failure.message);
                 Failure { outcome: Outcome::Unknown, message, ..failure }
-            })?;
-            if children.is_empty() && !is_requested {
-                return Ok((position, response));
-            }
-
-            let with_counts = |counts| {
-                let mut response = JobResponse { is_conflict: false, ..response.clone() };
-                response.view.children = Some(counts);
-                (position, response)
-            };
-            let on_progress = |counts| _ = report.send_replace(Some(with_counts(counts)));
-            Ok(with_counts(queue.cancel_trees(&caller, children, action, on_progress).await))
+            })?,
+            _ => Vec::new(),
         };
-        self.run_to_end(deadline, cancel).await
+
+        let has_counts = response.view.state == JobState::Canceled && (is_requested || !children.is_empty());
+        let with_counts = |counts| {
+            let mut response = response.clone();
+            if has_counts {
+                (response.is_conflict, response.view.children) = (false, Some(counts));
+            }
+            (position, response)
+        };
+        let on_progress = |counts| _ = report.send_replace(Some(with_counts(counts)));
+        let (counts, is_final) = self.cancel_trees(caller, children, action, on_progress).await;
+
+        if response.has_open_cancel && is_final {
+            self.close_cancel(job).await;
+        }
+        Ok(with_counts(counts))
     }
 
     /// As [`Self::retry_job`], and cancels the children of the steps that it discards, which the job is about to start again.
@@ -96,7 +112,6 @@ impl Queue {
         caller: &Caller,
         job: JobAddress,
         step: String,
-        deadline: Instant,
     ) -> Result<Changed, Failure> {
         self.require(Rule::RetryFromStep)?;
 
@@ -118,18 +133,15 @@ impl Queue {
             }
             Ok(retried)
         };
-        self.run_to_end(deadline, retry).await
+        self.run_to_end(retry).await
     }
 
-    /// Runs a change to its end, even if the caller goes away. After the deadline, its latest report is the response.
-    async fn run_to_end<F>(
-        &self,
-        deadline: Instant,
-        change: impl FnOnce(watch::Sender<Option<Changed>>) -> F,
-    ) -> Result<Changed, Failure>
+    /// Runs a change to its end, even if the caller goes away. If it takes long, its latest report is the response.
+    async fn run_to_end<F>(&self, change: impl FnOnce(watch::Sender<Option<Changed>>) -> F) -> Result<Changed, Failure>
     where
         F: Future<Output = Result<Changed, Failure>> + Send + 'static,
     {
+        let deadline = Instant::now() + TreeCancel::RESPONSE_TIME_MAX;
         let permit = Arc::clone(&self.tree_changes).acquire_owned().await;
         let (report, mut latest) = watch::channel(None);
         let change = Box::pin(change(report));
@@ -151,18 +163,19 @@ impl Queue {
         }
     }
 
+    /// Also returns whether a repeat would reach no further job.
     async fn cancel_trees(
         &self,
         caller: &Caller,
         roots: Vec<Child>,
         action: JobAction,
         on_progress: impl Fn(CanceledChildren),
-    ) -> CanceledChildren {
+    ) -> (CanceledChildren, bool) {
         let waits_for_runs = action == JobAction::Cancel && self.has(Rule::CancelWaitsForRun);
         let action = if waits_for_runs { JobAction::CancelAfterRun } else { action };
         let gives_up_at = Instant::now() + PATIENCE;
 
-        let mut counts = CanceledChildren::default();
+        let (mut counts, mut is_final) = (CanceledChildren::default(), true);
         // Values are the workers' own, so they can name a job twice.
         let mut seen = BTreeSet::new();
         let mut open: VecDeque<_> = roots.into_iter().filter(|child| seen.insert(child.id)).collect();
@@ -183,14 +196,17 @@ impl Queue {
                         open.push_back(*child);
                         must_pause = true;
                     }
-                    Err(failure) => counts.left += u64::from(failure.code != ErrorCode::UnknownJob),
+                    Err(failure) => {
+                        counts.left += u64::from(failure.code != ErrorCode::UnknownJob);
+                        is_final &= !failure.is_temporary();
+                    }
                 }
             }
             if must_pause {
                 tokio::time::sleep(PAUSE).await;
             }
         }
-        CanceledChildren { left: counts.left + open.len() as u64, ..counts }
+        (CanceledChildren { left: counts.left + open.len() as u64, ..counts }, is_final)
     }
 
     /// Returns how the job counts in the response, and the children that are to follow it.
@@ -258,6 +274,6 @@ const PARENT_HEADER: &str = "mortarmq-parent";
 const DESCENDANTS_MAX: usize = 1_000_000;
 /// The cancels and retries from a step that a node runs at once. Further ones wait.
 pub(crate) const TREE_CHANGES_MAX: usize = 256;
-/// How long a cancel keeps trying a child whose shard is unavailable.
+/// How long a cancel keeps trying a child whose shard is unavailable, before it leaves its turn to others.
 const PATIENCE: Duration = Duration::from_secs(600);
 const PAUSE: Duration = Duration::from_millis(100);

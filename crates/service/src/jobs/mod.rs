@@ -1,6 +1,6 @@
 //! The operations on jobs: `ids` finds one, `wait` waits for its end, `change` cancels, reschedules or retries it, `list` pages
 //! through many, `of_tasks` through those of all tasks, and `message` reads their payloads. For steps, `saved` reads a job's values,
-//! `progress` sums them up, `start` stores its children, `children` cancels them, and `wake` ends its wait for other jobs.
+//! `progress` sums them up, `start` stores its children, `children` and `open_cancels` cancel them, and `wake` ends its wait for other jobs.
 
 mod change;
 mod children;
@@ -8,6 +8,7 @@ mod ids;
 mod list;
 mod message;
 mod of_tasks;
+mod open_cancels;
 mod progress;
 mod saved;
 mod start;

@@ -93,7 +93,8 @@ impl Queue {
             self.await_all(of, jobs).await;
         }
 
-        let change = JobChange { job, action: JobAction::Reschedule { delay_ms: 0 }, request_id: random_id()? };
+        let action = JobAction::Reschedule { delay_ms: 0 };
+        let change = JobChange { job, action, request_id: random_id()?, tree_caller: None };
         Box::pin(self.run_for_worker(AdminOperation::Job(change), None)).await.map(drop)
     }
 

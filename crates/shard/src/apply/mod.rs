@@ -250,6 +250,8 @@ fn run(state: &mut State, command: Command, copy_bytes_left: &mut u64, effects: 
         Command::RedriveFromStep(command) => redrive::from_step(state, &command, effects),
         Command::DropDead(drop) => drop_dead::apply(state, &drop, effects),
         Command::ChangeJob(change) => change_job::apply(state, &change, effects).unwrap_or_else(Outcome::Refused),
+        Command::CancelTree(cancel) => parents::cancel_tree(state, *cancel, effects).unwrap_or_else(Outcome::Refused),
+        Command::CloseCancel(parent) => parents::close_cancel(state, parent),
         Command::Wake(wake) => parents::wake(state, wake, effects),
         Command::ChangeTopic(change) => change_topic::apply(state, &change, effects),
         Command::ChangeGroup(change) => change_group::apply(state, &change, effects),

@@ -1,15 +1,15 @@
-//! The changes to [parents](crate::parents): a start of children, a wait, its `Wake`, and the end of the parent.
+//! The changes to [parents](crate::parents): a start of children, a wait, its `Wake`, a cancel, and the end of the parent.
 
 use std::ops::Range;
 
 use mortarmq_types::{DeliveryId, GroupId, Mutant, Partition, Seq, mutant};
 
 use super::{change_job, publish, settle};
-use crate::command::{JobAction, PublishBatch, Settle, SettleItem, SettleKind, StartStep, Wake};
+use crate::command::{CancelTree, JobAction, PublishBatch, Settle, SettleItem, SettleKind, StartStep, Wake};
 use crate::effect::Effect;
 use crate::ledger::{LedgerKind, SaveEvent, SavedValue, StartedChildren};
-use crate::outcome::{Outcome, Refusal, SettleCode};
-use crate::parents::{JobRun, Parent, RUNS_MAX, WAIT};
+use crate::outcome::{JobCode, Outcome, Refusal, SettleCode};
+use crate::parents::{CancelTerms, JobRun, Parent, RUNS_MAX, WAIT, remove_range};
 use crate::state::State;
 
 /// Stores children, and saves their positions under the live lease that `item` names.
@@ -109,6 +109,33 @@ pub(super) fn wake(state: &mut State, Wake { parent, delivery }: Wake, effects: 
     Outcome::Done
 }
 
+/// Cancels a job. If it has begun, it may have children, so the cancel stays open until `CloseCancel`.
+pub(super) fn cancel_tree(
+    state: &mut State,
+    CancelTree { change, caller }: CancelTree,
+    effects: &mut Vec<Effect>,
+) -> Result<Outcome, Refusal> {
+    let parent = state.topics.get(&change.topic).and_then(|topic| {
+        let parent = Parent { group: *topic.groups.get(&change.group)?, partition: change.partition, seq: change.seq };
+        let own = topic.may_have(parent).then(|| &state.groups[&parent.group].partitions[parent.partition.index()])?;
+        own.has_begun(parent.seq).then_some(parent)
+    });
+
+    let outcome = change_job::apply(state, &change, effects)?;
+    if let (Some(parent), Outcome::Job { code: JobCode::Done, .. }) = (parent, &outcome) {
+        let terms = CancelTerms { stops_running: change.action == JobAction::CancelRunning, caller };
+        state.parents_mut(parent.group).cancels.insert(parent, terms);
+    }
+    Ok(outcome)
+}
+
+pub(super) fn close_cancel(state: &mut State, parent: Parent) -> Outcome {
+    if state.has_open_cancel(parent) {
+        state.parents_mut(parent.group).cancels.remove(&parent);
+    }
+    Outcome::Done
+}
+
 /// Forgets the parents among messages that an event of this kind has settled.
 pub(super) fn end(state: &mut State, group: GroupId, partition: Partition, seqs: Range<Seq>, kind: LedgerKind) {
     let [start, end] = [seqs.start, seqs.end].map(|seq| Parent { group, partition, seq });
@@ -126,7 +153,10 @@ pub(super) fn end(state: &mut State, group: GroupId, partition: Partition, seqs:
 pub(super) fn end_group(state: &mut State, group: GroupId) {
     if state.parents_of(group).is_some_and(|parents| !parents.is_empty()) {
         let start = Parent { group, partition: Partition::ZERO, seq: Seq::ZERO };
-        state.parents_mut(group).remove(start..Parent { group, partition: Partition::MAX, seq: Seq::MAX });
+        let all = start..Parent { group, partition: Partition::MAX, seq: Seq::MAX };
+        let parents = state.parents_mut(group);
+        remove_range(&mut parents.cancels, all.clone());
+        parents.remove(all);
     }
 }
 

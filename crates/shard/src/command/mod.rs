@@ -60,7 +60,7 @@ pub use job::{ChangeJob, JobAction};
 pub use links::{Feed, NewLink};
 pub use move_tasks::{EndMoveTask, MoveTaskMessage, MoveTaskPage, StartMoveTask};
 pub use owner::{OwnerAction, OwnerCommand};
-pub use parents::{StartStep, Wake};
+pub use parents::{CancelTree, StartStep, Wake};
 pub use pause::{PauseFor, SetPaused};
 pub use placement::{PlacementCommand, Rejoin};
 pub use publish::{PublishRun, PublishRunBuilder, RecordSizes};
@@ -214,6 +214,10 @@ commands! {
     71 => Wake(Wake), since 6;
     /// Retries a dead job from one of its steps.
     72 => RedriveFromStep(Box<RedriveFromStep>), since 6;
+    /// Cancels a job, and notes that its descendants are to follow.
+    73 => CancelTree(Box<CancelTree>), since 6;
+    /// Notes that the cancel of a parent has reached its descendants.
+    74 => CloseCancel(crate::parents::Parent), since 6;
 }
 
 impl Command {
@@ -239,10 +243,11 @@ impl Command {
             | Self::PauseFor(_)
             | Self::Attach { .. }
             | Self::ChangeJob(_)
+            | Self::CancelTree(_)
             | Self::StartMoveTask(_) => all + 5,
             // The partitions of the topic and of its dead-letter topic.
             Self::ChangeTopic(_) => 2 * all,
-            Self::SetRoom { .. } | Self::Wake(_) => 0,
+            Self::SetRoom { .. } | Self::Wake(_) | Self::CloseCancel(_) => 0,
             Self::CreateQueue(_)
             | Self::ChangeQueue(_)
             | Self::Declare(_)

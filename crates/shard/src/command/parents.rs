@@ -2,6 +2,7 @@
 
 use mortarmq_types::DeliveryId;
 
+use super::ChangeJob;
 use super::field::fields;
 use crate::parents::{JobRun, Parent};
 
@@ -24,6 +25,15 @@ pub struct Wake {
     pub delivery: DeliveryId,
 }
 
+/// A cancel that the job's descendants are to follow.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct CancelTree {
+    pub change: ChangeJob,
+    /// As in [`CancelTerms`](crate::parents::CancelTerms).
+    pub caller: String,
+}
+
+fields!(CancelTree { change, caller });
 fields!(StartStep { number, name, digest });
 fields!(Wake { parent, delivery });
 fields!(Parent { group, partition, seq });

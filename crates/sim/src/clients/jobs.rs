@@ -122,7 +122,7 @@ impl World {
             self.jobs.changes[index].replaced = self.jobs.rescheduled.insert(job, index);
         }
 
-        let change = JobChange { job: address, action, request_id: index as u64 + 1 };
+        let change = JobChange { job: address, action, request_id: index as u64 + 1, tree_caller: None };
         self.call(Caller::Job { change: index }, Call::Admin(AdminOperation::Job(change)));
         self.tally.operations += 1;
     }

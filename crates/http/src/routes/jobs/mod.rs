@@ -8,7 +8,7 @@ pub(crate) mod progress;
 pub(crate) mod saved;
 pub(crate) mod statuses;
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use mortarmq_admin_api::{Committed, JobState, JobView};
 use mortarmq_calls::{JobAddress, JobResponse, queries};
@@ -139,8 +139,7 @@ async fn apply(node: &Context, job: JobAddress, change: Change) -> Result<Commit
             if children == Some(false) {
                 node.queue().change_job(caller, job, action).await?
             } else {
-                let terms =
-                    TreeCancel { action, is_requested: children.is_some(), deadline: Instant::now() + bulk::TIME_MAX };
+                let terms = TreeCancel { action, is_requested: children.is_some() };
                 node.api.queue.cancel_with_children(caller, job, terms).await?
             }
         }
@@ -149,7 +148,7 @@ async fn apply(node: &Context, job: JobAddress, change: Change) -> Result<Commit
         }
         Change::Retry { from_step: None } => node.queue().retry_job(caller, job, None).await?,
         Change::Retry { from_step: Some(ref step) } => {
-            node.api.queue.retry_from_step(caller, job, step.clone(), Instant::now() + bulk::TIME_MAX).await?
+            node.api.queue.retry_from_step(caller, job, step.clone()).await?
         }
     };
 

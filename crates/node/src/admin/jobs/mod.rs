@@ -3,6 +3,7 @@
 //! A response describes the job at one log position: that of the read index, or of the change. The ledger is read only for what the
 //! state does not know, so a job that has never run costs no disk read. Nor does a short one that has just ended.
 
+pub(crate) mod cancels;
 mod dead;
 mod history;
 mod list;
@@ -15,6 +16,7 @@ use mortarmq_admin_api::JobState;
 use mortarmq_calls::refusal::{failure, unknown_topic};
 use mortarmq_calls::{Failure, JobAddress, JobChange, JobPositions, JobResponse, JobSummary, QueryResponse};
 use mortarmq_delivery::{DropReason, JobState as DeliveryState, JobStatus};
+use mortarmq_shard::command::CancelTree;
 use mortarmq_shard::{ChangeJob, Command, JobAction, JobCode, Outcome, Refusal, State};
 use mortarmq_types::{ClusterTime, GroupId, KeyHash, Partition, Seq};
 use mortarmq_wire::{ErrorCode, Subcode};
@@ -246,6 +248,7 @@ impl Admin {
 
         let mut response = view::describe(engine, consumers, &job, status);
         response.is_conflict = code == JobCode::Conflict;
+        response.has_open_cancel = cancels::is_open(engine.base.state(), &job);
         response.warnings.extend(view::scope_warning(engine.base.state(), &job, &response.view));
 
         let mut needs_read = has_history(status);
@@ -328,16 +331,20 @@ pub(crate) fn job_summaries(base: &Base, first: &JobAddress, count: u32) -> Resu
 }
 
 /// Builds the command of a change.
-pub(crate) fn job_change(base: &Base, change: &JobChange) -> Result<(Command, Change), Failure> {
-    let JobChange { action, request_id, .. } = *change;
+pub(crate) fn job_change(base: &Base, change: JobChange) -> Result<(Command, Change), Failure> {
+    let JobChange { job, action, request_id, tree_caller } = change;
     let state = base.state();
-    let job = Job::resolve(state, &change.job)?;
+    let job = Job::resolve(state, &job)?;
     let status = job.status(state, base.time())?;
     job.check_implied_group(state, base.time())?;
 
     let Job { topic, partition, seq, .. } = job;
-    let command = ChangeJob { topic, group: job.group.clone(), partition, seq, action, request_id };
-    Ok((Command::ChangeJob(command), Change::Job(ProposedChange { job, action, attempts: status.attempts })))
+    let change = ChangeJob { topic, group: job.group.clone(), partition, seq, action, request_id };
+    let command = match tree_caller {
+        Some(caller) => Command::CancelTree(CancelTree { change, caller }.into()),
+        None => Command::ChangeJob(change),
+    };
+    Ok((command, Change::Job(ProposedChange { job, action, attempts: status.attempts })))
 }
 
 /// Whether a job is settled or has failed, so that the ledger knows more than the state.

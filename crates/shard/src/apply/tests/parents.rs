@@ -9,8 +9,8 @@ use mortarmq_util::Rng;
 use super::routes::topic;
 use super::{Bench, Shard, TOPIC};
 use crate::command::{
-    BatchBuilder, ChangeJob, Command, Deliver, FamilyCommand, Grant, JobAction, PublishRunBuilder, Settle, SettleItem,
-    SettleKind, StartStep, Take, Trim, Wake,
+    BatchBuilder, CancelTree, ChangeJob, Command, Deliver, FamilyCommand, Grant, JobAction, PublishRunBuilder, Settle,
+    SettleItem, SettleKind, StartStep, Take, Trim, Wake,
 };
 use crate::family::MoveError;
 use crate::ledger::SaveEvent;
@@ -107,6 +107,17 @@ impl Family {
     }
 }
 
+fn cancel() -> ChangeJob {
+    ChangeJob {
+        topic: TOPIC,
+        group: "default".to_owned(),
+        partition: Partition::ZERO,
+        seq: Seq::FIRST,
+        action: JobAction::Cancel,
+        request_id: 0,
+    }
+}
+
 fn drop_round(number: u32) -> SettleKind {
     SettleKind::Save {
         values: vec![SaveEvent::Drop { number, prefix: "round/" }.encode().unwrap()],
@@ -160,17 +171,9 @@ fn wake_ends_only_its_own_wait() {
 
 #[test]
 fn p4_results_last_until_the_parent_ends() {
-    let cancel = ChangeJob {
-        topic: TOPIC,
-        group: "default".to_owned(),
-        partition: Partition::ZERO,
-        seq: Seq::FIRST,
-        action: JobAction::Cancel,
-        request_id: 0,
-    };
     let group = Family::at(6).lease.group;
 
-    for end in [Command::ChangeJob(cancel), Command::PurgeGroup { group }, Command::DeleteGroup { group }] {
+    for end in [Command::ChangeJob(cancel()), Command::PurgeGroup { group }, Command::DeleteGroup { group }] {
         let mut family = Family::at(6);
         family.start(1, "a");
         family.settle(SettleKind::Postpone { delay_ms: 1000 * HOUR_MS });
@@ -179,6 +182,27 @@ fn p4_results_last_until_the_parent_ends() {
         let outcome = family.bench.outcome(end.clone());
         assert!(family.is_forgotten(), "{end:?}: {outcome:?}");
         assert_eq!(family.history_after(0), 3, "{end:?}");
+    }
+}
+
+#[test]
+fn cancel_of_a_parent_stays_open_until_it_is_closed() {
+    let parent = Parent { group: Family::at(6).lease.group, partition: Partition::ZERO, seq: Seq::FIRST };
+    let cancel = Command::CancelTree(CancelTree { change: cancel(), caller: "ops".to_owned() }.into());
+
+    for end in [Command::CloseCancel(parent), Command::DeleteGroup { group: parent.group }] {
+        let mut family = Family::at(6);
+        family.start(1, "a");
+        family.bench.outcome(cancel.clone());
+        assert!(!family.bench.shard.state().has_open_cancel(parent), "a running job is not canceled");
+
+        family.wait(HOUR_MS);
+        family.bench.outcome(cancel.clone());
+        family.history_after(HOUR_MS);
+        assert!(family.bench.shard.state().has_open_cancel(parent));
+
+        family.bench.outcome(end);
+        assert!(family.is_forgotten());
     }
 }
 

@@ -1,6 +1,6 @@
 //! The section of a snapshot (kind 30) that holds the [parents](crate::parents). It is absent if no topic has one.
 //!
-//! It has a count (8 bytes), and then for each such topic, by ascending id, that id (8) and three tables. A table has a count (8), and
+//! It has a count (8 bytes), and then for each such topic, by ascending id, that id (8) and four tables. A table has a count (8), and
 //! each of its rows starts with a parent: its group (8), partition (2) and sequence (8).
 //!
 //! | table | rest of a row | guards against |
@@ -8,11 +8,12 @@
 //! | last starts | delivery (8), number (4) | a second set of children |
 //! | waits | delivery (8) | a parent that is never woken |
 //! | steps | name (2 + n), run count (8), runs: topic (8), partition (2), first sequence (8), count (2) | a result that is lost early |
+//! | open cancels | stops running jobs (1), caller (2 + n) | children that outlive their parent's cancel |
 
 use bytes::{BufMut, BytesMut};
 use mortarmq_types::{DeliveryId, GroupId, Partition, Seq, TopicIncarnation};
 
-use crate::parents::{JobRun, Parent, Parents};
+use crate::parents::{CancelTerms, JobRun, Parent, Parents};
 use crate::snapshot::section::{self, Body, Reader, Section};
 use crate::snapshot::{SnapshotError, StateSnapshot};
 use crate::state::{State, Topic, topic_of};
@@ -39,7 +40,7 @@ pub(in crate::snapshot) fn take(reader: &mut Reader, state: &mut State) -> Resul
     let Some(mut body) = reader.optional_section(Section::Parents)? else { return Ok(()) };
 
     let mut id = TopicIncarnation::ZERO;
-    for _ in 0..body.count("topics", 32)? {
+    for _ in 0..body.count("topics", 40)? {
         id = TopicIncarnation::new(body.u64_in("topic", id.get() + 1, state.last_topic.get())?);
         let Some(topic) = topic_of(&mut state.topics, id) else { return Err(body.wrong("topic", id.get())) };
         topic.parents = take_tables(&mut body, topic)?;
@@ -73,6 +74,13 @@ fn put_tables(out: &mut BytesMut, parents: &Parents) {
             out.put_u16(run.count);
         }
     }
+
+    out.put_u64(parents.cancels.len() as u64);
+    for (parent, CancelTerms { stops_running, caller }) in &parents.cancels {
+        put_parent(out, *parent);
+        out.put_u8((*stops_running).into());
+        section::put_text(out, caller);
+    }
 }
 
 fn put_parent(out: &mut BytesMut, parent: Parent) {
@@ -94,6 +102,11 @@ fn take_tables(body: &mut Body, topic: &Topic) -> Result<Parents, SnapshotError>
         let name = body.text("step")?;
         let runs = (0..body.count("runs", 20)?).map(|_| take_run(body)).collect::<Result<_, _>>()?;
         parents.set_step(parent, name, runs);
+    }
+    for _ in 0..body.count("open cancels", PARENT_BYTES + 3)? {
+        let parent = take_parent(body, topic)?;
+        let terms = CancelTerms { stops_running: body.u8()? != 0, caller: body.text("caller")? };
+        parents.cancels.insert(parent, terms);
     }
     Ok(parents)
 }

@@ -43,6 +43,15 @@ fn family() -> (Cluster, Topic, Topic, String, Value) {
     (node, mail, parts, job, lease)
 }
 
+/// Sends the cancel of the first job of `mail`, and returns its connection once that job is canceled.
+fn begin_cancel(node: &Cluster, mail: &Topic, job: &str) -> TcpStream {
+    let mut caller = TcpStream::connect(&node.nodes[0].listen.http).unwrap();
+    let head = "Host: localhost\r\nContent-Type: application/json\r\nContent-Length: 2";
+    write!(caller, "POST {job}/cancel HTTP/1.1\r\n{head}\r\n\r\n{{}}").unwrap();
+    wait_for(LONG, || (status(mail, 0)["state_name"] == "canceled").then_some(()));
+    caller
+}
+
 #[test]
 fn p3_repeated_start_returns_the_same_children() {
     let (mut node, mail) = queue(json!({}));
@@ -166,13 +175,20 @@ fn cancel_outlasts_its_caller_and_a_later_save_of_the_step() {
     mail.post(&save, json!({"values": {"step 1": "replaced"}, "number": 2}).to_string()).expect(204);
     wait(&mail, &lease, &ids);
 
-    let mut caller = TcpStream::connect(&node.nodes[0].listen.http).unwrap();
-    let head = "Host: localhost\r\nContent-Type: application/json\r\nContent-Length: 2";
-    write!(caller, "POST {job}/cancel HTTP/1.1\r\n{head}\r\n\r\n{{}}").unwrap();
-    wait_for(LONG, || (status(&mail, 0)["state_name"] == "canceled").then_some(()));
-    drop(caller);
-
+    drop(begin_cancel(&node, &mail, &job));
     wait_for(LONG, || (status(&parts, 299)["state_name"] == "canceled").then_some(()));
+}
+
+#[test]
+fn cancel_outlasts_its_node() {
+    let (mut node, mail, parts, job, lease) = family();
+    wait(&mail, &lease, &start(&mail, &lease, 1, 1000));
+
+    let _caller = begin_cancel(&node, &mail, &job);
+    node.nodes[0].kill();
+    node.serve(&[0]);
+    wait_for(LONG, || (status(&parts, 999)["state_name"] == "canceled").then_some(()));
+    parts.consume("").expect(204);
 }
 
 #[test]

@@ -464,7 +464,12 @@ impl Model {
             Command::Recurring(command) => self.run_recurring(command, seen),
             Command::SetNodes(table) => self.set_nodes(table, seen),
             Command::Restored => self.restored(seen),
-            Command::PauseFor(_) | Command::RedriveFromStep(_) | Command::Declare(_) | Command::Wake(_) => too_new(),
+            Command::PauseFor(_)
+            | Command::RedriveFromStep(_)
+            | Command::Declare(_)
+            | Command::Wake(_)
+            | Command::CancelTree(_)
+            | Command::CloseCancel(_) => too_new(),
             Command::SetClusterId(_) => unreachable!("no history sets a cluster id"),
             Command::Placement(_) => unreachable!("no history adds a shard"),
             Command::Family(_) => unreachable!("`contract::families` moves topics without the model"),
