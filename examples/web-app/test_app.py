@@ -25,7 +25,7 @@ def test_request_enqueues_a_job(web: FlaskClient) -> None:
 
 def test_job_stores_its_count(web: FlaskClient) -> None:
     url = web.post("/jobs", json={"text": "to be or not to be"}).get_json()["url"]
-    queue.drain(raise_errors=True)
+    queue.drain()
 
     assert web.get(url).get_json()["words"] == 6
     assert web.get("/totals").get_json() == {"done": 1, "failed": 0, "words": 6}
@@ -34,12 +34,12 @@ def test_job_stores_its_count(web: FlaskClient) -> None:
 def test_job_that_dies_twice_counts_once(web: FlaskClient) -> None:
     job = count_words.enqueue(" ")
     with pytest.raises(Reject, match="empty"):
-        queue.drain(raise_errors=True)
-    queue.drain(raise_errors=True)  # Runs the handler of the dead job.
+        queue.drain()
+    queue.drain()  # Runs the handler of the dead job.
     assert web.get("/totals").get_json() == {"done": 0, "failed": 1, "words": 0}
 
     job.retry()
     with pytest.raises(Reject, match="empty"):
-        queue.drain(raise_errors=True)
-    queue.drain(raise_errors=True)
+        queue.drain()
+    queue.drain()
     assert web.get("/totals").get_json() == {"done": 0, "failed": 1, "words": 0}

@@ -194,7 +194,7 @@ def test_commands_list_and_retry_a_dead_job(shell):
     shell.run("python charge.py")
 
     for command in (retry, retry_all):
-        shell.evaluate("python", "import charge; charge.app.drain(skip_delays=True)")
+        shell.evaluate("python", "import charge; charge.app.drain(skip_delays=True, raise_errors=False)")
         rows = shell.run(list_dead).splitlines()
         assert all("the bank is down" in row for row in rows)
 
@@ -227,7 +227,7 @@ def test_sqlalchemy_recipe_commits_the_attempt(shell, outbox):
     outbox.db.execute("CREATE TABLE users (name text, active boolean)")
     shell.variables["DATABASE_URL"] = "postgresql+psycopg://" + outbox.url.partition("://")[2]
 
-    shell.evaluate("python", "from users import app, sign_up; sign_up('anna'); app.drain(raise_errors=True)")
+    shell.evaluate("python", "from users import app, sign_up; sign_up('anna'); app.drain()")
     assert outbox.db.execute("SELECT * FROM users").fetchall() == [("anna", True)]
 
 

@@ -1,10 +1,14 @@
 """Broker processes and a proxy, for the tests that are written in Python."""
 
+import os
 import time
 from collections.abc import Callable
 from typing import TypeVar
 
 T = TypeVar("T")
+
+# The programs that a test starts stand for those of production, and use the nodes of this package.
+os.environ["MORTARMQ_TEST_REAL_BROKER"] = "1"
 
 
 def until(condition: Callable[[], T | None], timeout_s: float = 40, interval_s: float = 0.05) -> T:

@@ -20,7 +20,7 @@ NODE_PACKAGES = (
 REQUESTS = {
     "fastify": """
         const { job } = (await web.inject({ method: "POST", url: "/users/anna" })).json();
-        await app.drain({ raiseErrors: true });
+        await app.drain();
         console.log((await web.inject(`/jobs/${job}`)).json().result);
     """,
     "express": """
@@ -28,7 +28,7 @@ REQUESTS = {
         const response = await fetch(`http://127.0.0.1:${server.address().port}/users/anna`, { method: "POST" });
         const { job } = await response.json();
         server.close();
-        await app.drain({ raiseErrors: true });
+        await app.drain();
         console.log((await app.job(job).status()).result);
     """,
 }
@@ -127,7 +127,7 @@ def test_pino_logs_have_the_job_id(node_project):
     program = """
         import { app, ship } from "./logs.mjs";
         console.log(JSON.stringify({ enqueued: (await ship.enqueue({ order: 17 })).id }));
-        await app.drain({ raiseErrors: true });
+        await app.drain();
     """
     records = [json.loads(line) for line in node_project.evaluate("javascript", program).splitlines()]
 

@@ -3,6 +3,7 @@
 import asyncio
 import inspect
 import itertools
+import os
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
@@ -25,6 +26,8 @@ def pytest_addoption(parser):
 
 
 def pytest_configure(config):
+    # Many tests point an app at a stub, a proxy or a closed port.
+    os.environ["MORTARMQ_TEST_REAL_BROKER"] = "1"
     if config.getoption("uvloop"):
         asyncio.set_event_loop_policy(uvloop.EventLoopPolicy())
 

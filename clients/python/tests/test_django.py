@@ -38,11 +38,11 @@ def test_result(tasks, queues):
 
 def test_failure(tasks, queues):
     result = tasks.divide.enqueue(1, 0)
-    queues.drain()
+    queues.drain(raise_errors=False)
     result.refresh()
     assert (status(result), getattr(result, "attempts", 1), result.finished_at) == ("READY", 1, None)
 
-    queues.drain(skip_delays=True)
+    queues.drain(skip_delays=True, raise_errors=False)
     result.refresh()
     ((kind, text),) = errors(result)
     assert (status(result), getattr(result, "attempts", 2), kind) == ("FAILED", 2, ZeroDivisionError)
@@ -54,7 +54,7 @@ def test_dead_job_outlasts_its_retention(tasks, configure, on_commit):
     queues = configure(on_commit=on_commit)
     with transaction.atomic():
         result = tasks.divide.using(priority=7).enqueue(1, 0)
-    queues.drain(skip_delays=True)
+    queues.drain(skip_delays=True, raise_errors=False)
     (job,) = queues.client.list_jobs("django.default", "dead")
     queues.client.update_topic(job["topic"], retention_bytes=1)
     for _ in range(5):
@@ -75,14 +75,14 @@ def test_each_failure_logs_one_traceback_and_only_a_death_is_an_error(
 ):
     monkeypatch.setattr(logging.getLogger(framework.signals.__package__), "propagate", propagates)
     result = tasks.divide.enqueue(1, 0)
-    queues.drain()
+    queues.drain(raise_errors=False)
 
     assert caplog.text.count("Traceback") == 1
     assert f"the job {result.id} failed in attempt 1" in caplog.text
     assert max(record.levelno for record in caplog.records) == logging.WARNING
 
     caplog.clear()
-    queues.drain(skip_delays=True)
+    queues.drain(skip_delays=True, raise_errors=False)
     assert caplog.text.count("return a / b") == 1
     assert max(record.levelno for record in caplog.records) == logging.ERROR
 
@@ -101,7 +101,7 @@ def test_middleware_and_on_dead_apply_to_a_queue(tasks, queues, monkeypatch):
     result = tasks.divide.enqueue(1, 0)
     with pytest.raises(ZeroDivisionError):
         queues.drain(raise_errors=True)
-    queues.drain(skip_delays=True)
+    queues.drain(skip_delays=True, raise_errors=False)
     assert (seen[0], seen[-1]) == (("django.default", [1, 0]), result.id)
 
 
@@ -201,7 +201,7 @@ def test_signal_agrees_with_the_stored_result(tasks, configure, signals, behavio
     result = tasks.behave.using(run_after=datetime.now(UTC)).enqueue(behavior)
 
     for attempt, expected in enumerate(statuses):
-        queues.drain(skip_delays=attempt > 0)
+        queues.drain(skip_delays=attempt > 0, raise_errors=False)
         result.refresh()
         assert status(result) == expected
         assert signals[-1] == ("task_finished", outcome(result))
@@ -222,7 +222,7 @@ def test_signal_agrees_after_middleware_and_with_a_follow_up(tasks, configure, s
 
     for behavior in ("returns", "returns too much"):
         result = tasks.behave.enqueue(behavior)
-        queues.drain()
+        queues.drain(raise_errors=False)
         result.refresh()
         assert (status(result), signals[-1]) == ("FAILED", ("task_finished", outcome(result)))
 
@@ -253,9 +253,9 @@ def test_unknown_results(tasks, queues, framework):
 
 @pytest.mark.parametrize("path", ["django_project.tasks.undeclared", "os.getpid", "this.s"])
 def test_message_runs_only_a_declared_task(tasks, queues, path):
-    queues.drain()
+    queues.drain(raise_errors=False)
     published = queues.client.publish("django.default", {"task": path, "args": [], "kwargs": {}})
-    queues.drain()
+    queues.drain(raise_errors=False)
 
     assert queues.job(published.id).status()["last_error"].startswith(f"LookupError: no task {path} is declared")
     assert (tasks.calls, "this" in sys.modules) == ([], False)

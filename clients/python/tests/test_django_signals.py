@@ -63,7 +63,7 @@ def finished(receive):
 def test_receiver_finds_the_stored_result(tasks, configure, finished, behavior, statuses):
     queues = configure(backoff=600, max_backoff=600, lease=1 if "stopped" in behavior else 30)
     tasks.behave.enqueue(behavior)
-    queues.drain(skip_delays=True)
+    queues.drain(skip_delays=True, raise_errors=False)
     assert finished() == statuses
 
 
@@ -77,7 +77,7 @@ def test_excused_timeout_of_the_last_attempt_is_no_failure(tasks, configure, sig
     monkeypatch.setattr(Attempt, "timeout_nack", excuse_the_first)
     queues = configure(timeout=0.2, max_attempts=1)
     tasks.behave.enqueue("times out")
-    queues.drain(skip_delays=True)
+    queues.drain(skip_delays=True, raise_errors=False)
     assert [seen["status"] for name, seen in signals if name == "task_finished"] == ["FAILED"]
     assert len(tasks.calls) == 2
 
@@ -93,7 +93,7 @@ def test_job_that_middleware_rejects(tasks, configure, finished):
 
     with transaction.atomic():
         tasks.echo.enqueue(1)
-    queues.drain()
+    queues.drain(raise_errors=False)
     assert (finished(), tasks.calls) == (["FAILED"], [])
 
 
@@ -181,7 +181,7 @@ def test_steps_start_django_tasks_and_a_suspension_is_no_end(tasks, configure, f
 def test_a_failure_after_a_step_is_no_death_in_the_former_last_attempt(tasks, configure, finished):
     queues = configure(max_attempts=2)
     tasks.fail_once_in_each_step.enqueue()
-    queues.drain(skip_delays=True)
+    queues.drain(skip_delays=True, raise_errors=False)
     assert finished() == ["READY"] * 3 + ["SUCCESSFUL"]
 
 

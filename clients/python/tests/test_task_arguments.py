@@ -162,9 +162,9 @@ def test_bad_argument_at_the_worker_is_a_failed_attempt(app, payload):
     @app.task(max_attempts=2)
     def double(number: int) -> None: ...
 
-    app.drain()
+    app.drain(raise_errors=False)
     job = app.job(app.client.publish("double", payload).id)
-    assert app.drain(skip_delays=True) == 2
+    assert app.drain(skip_delays=True, raise_errors=False) == 2
     with pytest.raises(JobFailedError, match="TypeError: double|UnicodeDecodeError"):
         job.result()
 

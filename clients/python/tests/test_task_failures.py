@@ -32,7 +32,7 @@ def failing(app, error, name="charge", **options):
 def test_retry_is_a_warning_and_a_death_is_an_error(app, caplog):
     error = ConnectionError("the bank is down")
     job = failing(app, error, max_attempts=2, backoff=60).enqueue()
-    app.drain(skip_delays=True)
+    app.drain(skip_delays=True, raise_errors=False)
 
     (retry,), (death,) = records(caplog, "WARNING"), records(caplog, "ERROR")
     cause = "ConnectionError: the bank is down"
@@ -48,7 +48,7 @@ def test_retry_is_a_warning_and_a_death_is_an_error(app, caplog):
 @pytest.mark.parametrize(("error", "attempts"), [(Reject("no"), "1 attempt"), (Retry("no", delay=7), "2 attempts")])
 def test_requested_death_is_an_error(app, caplog, error, attempts):
     failing(app, error, max_attempts=2).enqueue()
-    app.drain(skip_delays=True)
+    app.drain(skip_delays=True, raise_errors=False)
 
     (death,) = records(caplog, "ERROR")
     assert f"is dead after {attempts}: mortarmq.errors.{type(error).__name__}: no" in death.message
@@ -62,7 +62,7 @@ def test_death_by_timeout_is_one_error(app, caplog):
         await asyncio.sleep(30)
 
     job = hang.enqueue()
-    app.drain(skip_delays=True)
+    app.drain(skip_delays=True, raise_errors=False)
 
     (death,) = records(caplog, "ERROR")
     assert "is dead after 2 attempts: HandlerTimeoutError" in death.message
@@ -81,7 +81,7 @@ def test_death_that_only_the_broker_sees_is_one_error(app, serve, caplog):
             raise errors.pop()
 
     job = charge.enqueue()
-    app.drain()
+    app.drain(raise_errors=False)
     job.run_now()
     # A worker takes the last attempt, and is never heard of again.
     app.client._send(Request("GET", "/topics/charge/consume", {"lease_ms": 1000, "wait": "10s"}))
@@ -103,7 +103,7 @@ def test_fields_replace_those_of_a_record_factory(app, caplog, monkeypatch):
 
     monkeypatch.setattr(logging, "_logRecordFactory", create)
     failing(app, Reject()).enqueue()
-    app.drain()
+    app.drain(raise_errors=False)
     assert [it.task for it in records(caplog, "ERROR")] == ["charge"]
 
 
@@ -129,9 +129,9 @@ def test_on_dead_gets_the_job_which_stays_dead(app):
         seen.append((db, job.arguments, job.attempts, job.error.partition("\n")[0]))
 
     job = charge.enqueue(date.max)
-    assert app.drain(skip_delays=True) == 2
+    assert app.drain(skip_delays=True, raise_errors=False) == 2
     other.enqueue()
-    assert app.drain() == 1
+    assert app.drain(raise_errors=False) == 1
     assert seen == [
         (("charge", job.id), {"day": date.max}, 2, "KeyError: 'card'"),
         ("app", "charge", "nacked", "dead"),
@@ -140,15 +140,15 @@ def test_on_dead_gets_the_job_which_stays_dead(app):
     assert surrounded == ["charge", "charge", "other"]
 
     job.retry()
-    assert (app.drain(skip_delays=True), len(seen)) == (2, 5)
+    assert (app.drain(skip_delays=True, raise_errors=False), len(seen)) == (2, 5)
 
 
 def test_on_dead_runs_for_arguments_that_cannot_be_decoded(app):
     seen = []
     failing(app, Reject(), max_attempts=1).on_dead(seen.append)
-    app.drain()
+    app.drain(raise_errors=False)
     app.client.publish("charge", {"wrong": 1})
-    app.drain()
+    app.drain(raise_errors=False)
     assert (seen[0].arguments, "'wrong'" in seen[0].arguments_error) == (None, True)
 
 
@@ -158,9 +158,9 @@ def test_on_dead_runs_although_a_validator_is_broken(app):
 
     seen = []
     ship.on_dead(seen.append)
-    app.drain()
+    app.drain(raise_errors=False)
     app.client.publish("ship", {"country": "xx"})
-    app.drain()
+    app.drain(raise_errors=False)
     (listed,) = ship.list_jobs("dead")
     assert [(it.arguments, it.arguments_error) for it in [*seen, listed]] == [(None, "KeyError: 'xx'")] * 2
 
@@ -181,7 +181,7 @@ def test_on_dead_that_gives_up_drops_only_its_own_follow_ups(app, caplog, is_asy
     app.on_dead(give_up_async if is_async else give_up)
     app.on_dead(lambda job: mail.follow_up("support"))
     charge.enqueue()
-    app.drain()
+    app.drain(raise_errors=False)
 
     stored = [it["message"]["payload"] for it in app.client.list_jobs("mail", "delayed", include_messages=True)]
     assert sorted(it["to"] for it in stored) == ["customer", "support"]
@@ -193,7 +193,7 @@ def test_on_dead_that_exits_holds_up_no_other(app):
     job = failing(app, Reject()).enqueue()
     app.on_dead(lambda job: sys.exit(1))
     app.on_dead(seen.append)
-    app.drain()
+    app.drain(raise_errors=False)
     assert seen == [job]
 
 
@@ -214,7 +214,7 @@ def test_on_dead_can_retry_its_job_and_follow_up(app):
     failing(app, Reject()).enqueue()
     app.on_dead(lambda job: mail.options(delay=3600).follow_up(job.task) if job.task == "charge" else None)
     job = flaky.enqueue()
-    app.drain()
+    app.drain(raise_errors=False)
     assert (job.result(0), mail.enqueued()) == ("done", [{"to": "charge"}])
 
 
@@ -243,7 +243,7 @@ def test_failing_on_dead_is_retried_and_holds_up_no_other(app, serve, caplog):
 def test_drain_ends_although_on_dead_always_fails(app, handler, caplog):
     failing(app, Reject()).enqueue()
     app.on_dead(handler)
-    assert app.drain(skip_delays=True) == 1
+    assert app.drain(skip_delays=True, raise_errors=False) == 1
     assert "on_dead for the job" in caplog.text
 
 

@@ -32,7 +32,7 @@ def test_follow_ups_are_stored_once_with_the_result(app, mail, is_async):
         return order()
 
     job = app.task(order_async if is_async else order).enqueue()
-    assert (app.drain(), mail.enqueued()) == (1, [])
+    assert (app.drain(raise_errors=False), mail.enqueued()) == (1, [])
     job.run_now()
     app.drain(raise_errors=True)
     assert (job.result(0), mail.enqueued()) == ("done", [{"users": [2]}])
@@ -46,7 +46,7 @@ def test_failing_middleware_drops_the_follow_ups(app, mail):
         raise ConnectionError
 
     app.task(lambda: mail.follow_up([1]), name="order").enqueue()
-    assert (app.drain(), mail.enqueued()) == (1, [])
+    assert (app.drain(raise_errors=False), mail.enqueued()) == (1, [])
 
 
 def test_unstorable_result_keeps_the_follow_ups(app, mail):

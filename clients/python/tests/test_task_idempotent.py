@@ -47,7 +47,7 @@ def test_postgres_task_is_undone_when_it_fails(app):
             return db.execute("SELECT 1").fetchone()[0]
 
         job = charge.enqueue(payment := uuid.uuid4())
-        assert (app.drain(skip_delays=True), job.result(0), charge(payment)) == (2, 1, None)
+        assert (app.drain(skip_delays=True, raise_errors=False), job.result(0), charge(payment)) == (2, 1, None)
 
 
 def test_async_postgres_task(app):

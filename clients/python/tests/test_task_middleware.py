@@ -77,9 +77,9 @@ def test_middleware_surrounds_a_message_that_cannot_be_decoded(app, payload, err
     events = []
     app.middleware(recorder(events, "it"))
     app.task(lambda: None, name="strict")
-    app.drain()
+    app.drain(raise_errors=False)
     app.client.publish("strict", payload)
-    app.drain()
+    app.drain(raise_errors=False)
     assert events == ["enter it", f"it saw {error}"]
 
 
@@ -113,7 +113,7 @@ def test_middleware_decides_the_outcome(app):
         return app.task(lambda _=provide(middleware): 1 / divisor, name=middleware.__name__).enqueue()
 
     forgiven, failed, skipped = enqueue(forgive, 0), enqueue(fail_to_commit, 1), enqueue(skip, 1)
-    app.drain()
+    app.drain(raise_errors=False)
     assert forgiven.result(0) is None
     assert failed.status()["last_error"].startswith("ConnectionError: no commit")
     assert "the middleware skip did not yield" in skipped.status()["last_error"]
@@ -133,7 +133,7 @@ def test_timeout_covers_middleware_which_cannot_swallow_it(app):
 
     calls = []
     job = quick.enqueue()
-    app.drain()
+    app.drain(raise_errors=False)
     assert job.status()["last_error"].startswith("HandlerTimeoutError")
     assert not calls
 
@@ -202,7 +202,7 @@ def test_provided_parameter_is_no_argument(app):
     job = charge.enqueue(1)
     assert charge.enqueued() == [{"order": 1}]
     forged = app.job(app.client.publish("charge", {"order": 2, "db": "forged"}).id)
-    app.drain()
+    app.drain(raise_errors=False)
     assert job.result(0) == "session of charge"
     assert "middleware provides db" in forged.status()["last_error"]
 

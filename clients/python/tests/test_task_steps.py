@@ -82,9 +82,9 @@ def test_drain_wakes_parents_and_ends_sleeps_only_on_request(app, double):
         return step.wait("one", step.start("start", double.options(delay=DAY), first))
 
     job = parent.enqueue()
-    assert app.drain() == 5
+    assert app.drain(raise_errors=False) == 5
     assert (job.status()["state_name"], job.progress()) == ("delayed", Progress(None, 3, 3))
-    app.drain(skip_delays=True)
+    app.drain(skip_delays=True, raise_errors=False)
     assert (job.result(0), job.progress()) == (30, Progress("awake", 1, 1))
 
 
@@ -177,7 +177,7 @@ def test_a_direct_call_that_never_starts_does_not_warn(app):
         (lambda double: step.run(1, int), TypeError, "must be a str"),
         (lambda double: step.run("", int), Reject, "empty"),
         (lambda double: step.load("a\n"), Reject, "control character"),
-        (lambda double: step.sleep("a", 1e12), ValueError, "must be from 0"),
+        (lambda double: step.sleep("a", 1e12), ValueError, "looks like a timestamp"),
         (lambda double: step.sleep_until("a", datetime.now()), ValueError, "time zone"),
         (lambda double: step.map("a", double, itertools.count()), Reject, "more than 1000 jobs"),
         (lambda double: step.wait("a", ["an id"]), TypeError, r"app\.job"),
@@ -222,7 +222,7 @@ def test_steps_need_their_task_and_must_not_block_its_event_loop(app, tmp_path):
 
     for enqueue in (blocks.enqueue, lambda: charge.enqueue("a")):
         enqueue()
-        app.drain()
+        app.drain(raise_errors=False)
     attempt(step.progress, 1)
     for error, part in zip(errors, ["asyncio form", "only inside", "idempotent", "only inside"], strict=True):
         assert part in error
@@ -289,7 +289,7 @@ def test_a_failed_step_beside_a_pause_fails_the_attempt(app, kind):
         await asyncio.gather(pause, stall_the_event_loop(), step.arun("fail", fail))
 
     job = parent.enqueue()
-    app.drain()
+    app.drain(raise_errors=False)
     assert job.status()["last_error"].startswith(f"{__name__}.FrozenError")
 
 
@@ -318,7 +318,7 @@ def test_a_timeout_cancels_the_steps_that_outlast_a_failure(app):
         await asyncio.gather(step.arun("endless", endless), step.arun("fail", fail))
 
     parent.enqueue()
-    app.drain()
+    app.drain(raise_errors=False)
     assert events == ["step ended", "attempt ended"]
 
 
@@ -336,7 +336,7 @@ def test_a_failure_waits_for_the_steps_of_other_threads(app):
         raise ValueError
 
     job = parent.enqueue()
-    app.drain()
+    app.drain(raise_errors=False)
     assert app.client._run(read_saved(job.id, "default"))["values"] == {"slow": None}
 
 
@@ -382,7 +382,7 @@ def test_a_start_that_is_canceled_during_its_enqueue_still_saves_its_child(relay
     relay.intercept = lambda route, forward: forward()
     job = parent.enqueue()
     relay.intercept = hold_enqueue
-    app.drain()
+    app.drain(raise_errors=False)
     assert len(app.client._run(read_saved(job.id, "default"))["values"]["child"]["ids"]) == 1
     app.close()
 
@@ -624,7 +624,7 @@ def test_a_step_that_has_failed_after_its_timeout_is_late_in_a_retry_too(app, ti
         await quote
 
     job = order.enqueue()
-    app.drain(skip_delays=True)
+    app.drain(skip_delays=True, raise_errors=False)
     job.result(0)
     assert [it for it in calls if it not in ("quote", "mail")] == [f"remind {it}" for it in range(timers)]
 
@@ -666,7 +666,7 @@ def test_a_timer_that_a_suspension_would_discard_is_refused(app, double, timer):
 
     refused = [parent.enqueue("wait", 60), parent.enqueue("sleep", 60)]
     suspended = [parent.enqueue("wait", None), parent.enqueue("sleep", 3600)]
-    app.drain()
+    app.drain(raise_errors=False)
     assert [job.status()["state_name"] for job in refused + suspended] == ["dead", "dead", "delayed", "delayed"]
     assert all("its own `timeout`" in job.status()["last_error"] for job in refused)
 

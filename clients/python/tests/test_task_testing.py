@@ -39,6 +39,48 @@ def test_no_app_reaches_another_broker():
         assert "MORTARMQ_TEST_BROKERS" not in os.environ
 
 
+FORGETFUL = """
+import os, sys, threading, unittest
+from unittest import mock
+
+import pytest
+from mortarmq import Client
+from mortarmq.tasks import App
+
+app = App(Client(os.environ["REAL_URL"]))
+remind = app.task(lambda: 1, name="remind")
+
+
+class Forgetful(unittest.TestCase):
+    def test_requests_fail(self):
+        assert remind() == 1
+        with mock.patch.dict(os.environ, clear=True):
+            for call in (remind.enqueue, remind.enqueued, app.drain, app.job("any").status):
+                with pytest.raises(RuntimeError, match="`mortarmq_broker`.*MORTARMQ_TEST_REAL_BROKER=1"):
+                    call()
+
+    def test_opt_out(self):
+        with mock.patch.dict(os.environ, MORTARMQ_TEST_REAL_BROKER="1"):
+            remind.enqueue()
+
+
+if __name__ == "__main__":
+    run = unittest.main(exit=False)
+    assert run.result.wasSuccessful()
+    remind.enqueue()
+"""
+
+
+@pytest.mark.parametrize(("runner", "jobs"), [(["-m", "pytest", "-p", "mortarmq.pytest_plugin"], 1), ([], 2)])
+def test_forgotten_fixture_reaches_no_broker(tmp_path, runner, jobs):
+    (tmp_path / "test_forgetful.py").write_text(FORGETFUL)
+    variables = {name: it for name, it in os.environ.items() if not name.startswith(("PYTEST_", "MORTARMQ_TEST_"))}
+    with Broker(redirect_apps=False) as real, Client(real.url) as client:
+        command = [sys.executable, *runner, "test_forgetful.py"]
+        subprocess.run(command, check=True, cwd=tmp_path, env=variables | {"REAL_URL": real.url})
+        assert client.get_group("remind")["depth"] == jobs
+
+
 def test_cleared_environment_frees_no_app(mortarmq_broker, elsewhere):
     with mock.patch.dict(os.environ, clear=True):
         assert App(Client(f"http://{elsewhere}")).client._nodes.urls == [mortarmq_broker.url]
@@ -84,7 +126,7 @@ def test_raise_errors_stops_at_the_first_failure(app, error):
 
     job = fail.enqueue()
     with pytest.raises(type(error)) as raised:
-        app.drain(skip_delays=True, raise_errors=True)
+        app.drain(skip_delays=True)
     assert raised.value is error
     assert (job.status()["attempts"], type(error).__name__ in job.status()["last_error"]) == (2, True)
 
@@ -93,7 +135,7 @@ def test_raise_errors_leaves_later_jobs_alone(app):
     invert = app.task(lambda number: 1 / number, name="invert", ordered=True, max_attempts=1)
     _, later = (invert.options(key="k").enqueue(number) for number in (0, 1))
     with pytest.raises(ZeroDivisionError):
-        app.drain(raise_errors=True)
+        app.drain()
     assert (later.status()["state_name"], later.status()["attempts"]) == ("pending", 0)
 
 
@@ -106,13 +148,13 @@ def test_raise_errors_covers_the_last_retry_and_on_dead(app):
     busy.enqueue()
     for error in (Retry, ZeroDivisionError):
         with pytest.raises(error):
-            app.drain(raise_errors=True)
+            app.drain()
 
 
 def test_raise_errors_covers_a_timeout(app):
     job = app.task(lambda: time.sleep(0.3), name="slow", timeout=0.05).enqueue()
     with pytest.raises(HandlerTimeoutError):
-        app.drain(raise_errors=True)
+        app.drain()
     assert job.status()["last_error"].startswith("HandlerTimeoutError")
 
 
@@ -133,7 +175,7 @@ def test_adrain_uses_the_callers_event_loop(app):
 
         await query.aenqueue(0)
         with pytest.raises(ZeroDivisionError):
-            await app.adrain(raise_errors=True)
+            await app.adrain()
         await app.aclose()
 
     asyncio.run(main())
@@ -165,7 +207,7 @@ def test_enqueued_lists_the_waiting_jobs_in_order(app):
     assert invert.enqueued() == []
     invert.enqueue(-1)
     invert.enqueue(0)
-    app.drain()
+    app.drain(raise_errors=False)
 
     for number in range(1, 50):
         invert.options(delay=3600 if number % 3 else None).enqueue(number)
@@ -191,7 +233,7 @@ def test_drain_names_a_job_that_never_ends(app, monkeypatch, error, skip_delays,
     job = app.task(lambda: call(), name="sync", max_attempts=0, backoff=0).enqueue()
 
     with pytest.raises(RuntimeError, match=f"sync: the job {job.id} has run {runs} times"):
-        app.drain(skip_delays=skip_delays)
+        app.drain(skip_delays=skip_delays, raise_errors=False)
     assert call.call_count == runs
 
 
@@ -202,7 +244,7 @@ def test_drain_names_a_job_that_on_dead_always_retries(app, monkeypatch):
     app.on_dead(lambda dead: dead.retry())
 
     with pytest.raises(RuntimeError, match=f"sync: the job {job.id} has run 6 times"):
-        app.drain()
+        app.drain(raise_errors=False)
 
 
 def test_drain_names_a_job_that_enqueues_itself_with_a_delay(app, monkeypatch):

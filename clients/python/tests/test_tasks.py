@@ -196,12 +196,12 @@ def test_failure_keeps_its_trace_and_can_be_retried(app, caplog):
             raise RuntimeError("no such\nuser") from error
 
     job = greet.enqueue("ada")
-    assert app.drain() == 1
+    assert app.drain(raise_errors=False) == 1
     assert job.status()["reason"] == "backoff"
     with pytest.raises(JobConflictError):
         job.retry()
 
-    assert app.drain(skip_delays=True) == 2
+    assert app.drain(skip_delays=True, raise_errors=False) == 2
     with pytest.raises(JobFailedError, match="is dead") as raised:
         job.result()
     text = raised.value.job["last_error"]
@@ -211,7 +211,7 @@ def test_failure_keeps_its_trace_and_can_be_retried(app, caplog):
 
     users["ada"] = "hello"
     job.retry()
-    app.drain()
+    app.drain(raise_errors=False)
     assert job.result() == "hello"
 
 
@@ -230,7 +230,7 @@ def test_long_trace_keeps_its_end_and_its_cause(app):
             raise Reject("é\ud800" * 10_000) from error
 
     job = deep.enqueue()
-    app.drain()
+    app.drain(raise_errors=False)
     text = job.status()["last_error"]
     assert text.startswith("mortarmq.errors.Reject: é?")
     assert all(part in text for part in ("[...]", "KeyError: 'innermost'", "raise Reject("))
@@ -246,7 +246,7 @@ def test_context_and_control_exceptions(app):
         raise errors.pop(0)
 
     job = fussy.enqueue()
-    app.drain(skip_delays=True)
+    app.drain(skip_delays=True, raise_errors=False)
     assert seen == [(job.id, attempt, threading.current_thread()) for attempt in (1, 1, 2, 3)]
     assert job.status()["cause"] == "rejected"
 
@@ -304,7 +304,7 @@ def test_publish_chains_jobs(app, add):
 
 def test_unawaited_work_is_a_failure(app):
     job = app.task(lambda: asyncio.sleep(0), name="lazy").enqueue()
-    app.drain()
+    app.drain(raise_errors=False)
     assert "instead of doing its work" in job.status()["last_error"]
 
 
@@ -333,7 +333,7 @@ def test_drain_leaves_jobs_that_wait_for_their_key(app):
 
     for _ in range(2):
         fail.options(key="k").enqueue()
-    assert app.drain() == 1
+    assert app.drain(raise_errors=False) == 1
 
 
 def test_timeout_without_a_worker_says_to_start_one(app):

@@ -37,6 +37,8 @@ export class Nodes {
   readonly headers: Record<string, string>;
   readonly timeoutMs: number;
   current: string;
+  /** If it is set, every request fails with this text before it is sent. */
+  refusal?: string;
   /** Private, so that it is not copied to the standby thread. */
   readonly #tracing: Tracing | undefined;
 

@@ -69,6 +69,7 @@ interface Failure {
 
 /** Returns the parsed body of the response, or `undefined` if it has none. */
 export function send<T>(nodes: Nodes, request: Request): Promise<T> {
+  if (nodes.refusal) return Promise.reject(new Error(nodes.refusal));
   if (!nodes.tracing) return sendWithRetries(nodes, request);
   return nodes.tracing.request(request, nodes.current, (traced) => sendWithRetries<T>(nodes, traced));
 }

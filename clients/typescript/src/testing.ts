@@ -11,7 +11,7 @@ import { join, resolve } from "node:path";
 import { BrokerProcess, findBinary } from "./broker.js";
 import { checkFlag, checkNames } from "./checks.js";
 import { Client } from "./client/index.js";
-import { listTestBroker, realProcess, unlistTestBroker } from "./client/redirect.js";
+import { listTestBroker, realProcess, unlistTestBroker, withoutRedirect } from "./client/redirect.js";
 import type { ClientOptions } from "./nodes.js";
 import { shareClasses } from "./copies.js";
 
@@ -56,6 +56,7 @@ export class Broker {
 
     broker.#isListed = redirectApps;
     if (redirectApps) listTestBroker(broker.url);
+    else withoutRedirect.add(broker);
     return broker;
   }
 
@@ -97,6 +98,7 @@ export class Broker {
     await this.kill();
     if (this.#isListed) unlistTestBroker(this.url);
     this.#isListed = false;
+    withoutRedirect.delete(this);
     rmSync(this.#directory, { recursive: true, force: true });
     running.delete(this);
     if (running.size === 0) realProcess().off("exit", Broker.#removeAll);

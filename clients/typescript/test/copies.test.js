@@ -73,7 +73,7 @@ for (const [kind, other] of Object.entries(COPIES)) {
     const task = app.task(newName(), { backoffMs: 600_000 }, (index) => outcomes[index]());
     const jobs = await Promise.all(outcomes.map((_, index) => task.enqueue(index)));
 
-    await app.drain();
+    await app.drain({ raiseErrors: false });
     const statuses = await Promise.all(jobs.map((job) => job.status()));
     assert.deepEqual(
       statuses.map(({ state, attempts, due_in_ms }) => `${state} ${attempts} ${due_in_ms > 3_000_000}`),
@@ -103,7 +103,7 @@ for (const [kind, other] of Object.entries(COPIES)) {
     const foreign = new other.Client({ urls: broker.url, token: "" });
     const app = new ownTasks.App(foreign, { logger: newLogger() });
     const job = await app.task(newName(), () => "done").enqueue();
-    await app.drain();
+    await app.drain({ raiseErrors: false });
     assert.equal(await job.result(), "done");
 
     const [source, target] = [await newTopic(), await newTopic()];

@@ -25,7 +25,8 @@ if (/^v20\.[0-7]\./.test(process.version)) {
   after(callOnBrokers("ref"));
 }
 
-// Many tests reach it through a proxy.
+// Many tests reach it through a proxy, or from a child process.
+process.env.MORTARMQ_TEST_REAL_BROKER = "1";
 export const broker = await Broker.start({ redirectApps: false });
 export const client = broker.client();
 after(() => broker.stop());

@@ -18,7 +18,7 @@ test("onDead gets the job, which stays dead and can be retried", async () => {
   task.onDead((job) => deaths.push(["task", job]));
   const { id } = await task.enqueue(new Date(7));
 
-  assert.equal(await app.drain({ skipDelays: true }), 2);
+  assert.equal(await app.drain({ skipDelays: true, raiseErrors: false }), 2);
   assert.deepEqual(
     deaths.map(([owner]) => owner),
     ["task", "app"],
@@ -31,7 +31,7 @@ test("onDead gets the job, which stays dead and can be retried", async () => {
 
   isFixed = true;
   await dead.retry();
-  await app.drain();
+  await app.drain({ raiseErrors: false });
   assert.equal(await dead.result(), true);
   assert.equal(deaths.length, 2);
 });
@@ -47,7 +47,7 @@ test("onDead runs after a timeout, a Reject and an invalid input, without middle
   task.onDead((job) => deaths.set(job.id, job));
   const jobs = [await task.enqueue("hang"), await task.enqueue("reject"), await client.publish(task.name, {})];
 
-  await app.drain();
+  await app.drain({ raiseErrors: false });
   const [hung, rejected, invalid] = jobs.map(({ id }) => deaths.get(id));
   assert.match(hung.error, /^HandlerTimeoutError/);
   assert.equal(rejected.reason, "rejected");
@@ -64,7 +64,7 @@ test("a failure retries every handler, and a drain still ends", async (t) => {
   task.onDead(() => calls.push("second"));
   const { id } = await task.enqueue();
 
-  await app.drain({ skipDelays: true });
+  await app.drain({ skipDelays: true, raiseErrors: false });
   assert.deepEqual(calls, ["first", "second"]);
   const { level, message, job } = records.at(-1);
   assert.deepEqual([level, job], ["warn", { task: task.name, jobId: id, attempt: 1 }]);
@@ -82,7 +82,7 @@ test("Reject in onDead gives up", async () => {
   task.onDead(() => Promise.reject(new Reject("no address")));
   const job = await task.enqueue();
 
-  await app.drain();
+  await app.drain({ raiseErrors: false });
   assert.equal(records.at(-1).level, "error");
   assert.match(records.at(-1).message, /onDead for the job \S+ gives up after 1 attempt: Reject: no address/);
   assert.equal((await client.getGroup(`$dlq.${task.name}`, "on_dead")).depth, 0);
@@ -111,7 +111,7 @@ test("onDead can have a follow-up", async () => {
   task.onDead(({ id }) => alert.followUp(id, { delayMs: 3_600_000 }));
   const { id } = await task.enqueue();
 
-  await app.drain();
+  await app.drain({ raiseErrors: false });
   assert.deepEqual(await alert.enqueued(), [id]);
 });
 
@@ -125,7 +125,7 @@ test("Reject in one handler keeps the follow-ups of the others", async () => {
   app.onDead(() => follow("later"));
   await task.enqueue();
 
-  await app.drain();
+  await app.drain({ raiseErrors: false });
   assert.deepEqual(await alert.enqueued(), ["before", "later"]);
   assert.match(records.at(-1).message, /gives up after 1 attempt: Reject: no address/);
   assert.equal((await client.getGroup(`$dlq.${task.name}`, "on_dead")).depth, 0);

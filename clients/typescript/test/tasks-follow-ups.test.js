@@ -18,7 +18,7 @@ function setUp(options) {
   async function run(handler) {
     const task = app.task(newName(), { maxAttempts: 2 }, handler);
     const job = await task.enqueue();
-    await app.drain({ tasks: [task.name], skipDelays: true });
+    await app.drain({ tasks: [task.name], skipDelays: true, raiseErrors: false });
     return job;
   }
   return { app, mail, other, run };

@@ -18,7 +18,7 @@ async function outputOf(loggerOf, error) {
   const task = app.task(newName(), { maxAttempts: 2 }, () => Promise.reject(error));
   const { id } = await task.enqueue();
 
-  await app.drain({ skipDelays: true });
+  await app.drain({ skipDelays: true, raiseErrors: false });
   return { chunks, task: task.name, id };
 }
 
@@ -27,7 +27,7 @@ test("a retry is a warning that says when, and a death is an error", async () =>
   const error = new RangeError("the bank is down");
   const task = app.task(newName(), { maxAttempts: 2, backoffMs: 8000 }, () => Promise.reject(error));
   const { id } = await task.enqueue();
-  await app.drain({ skipDelays: true });
+  await app.drain({ skipDelays: true, raiseErrors: false });
 
   assert.deepEqual(
     records.map((record) => [record.level, record.error, record.job]),
@@ -48,7 +48,7 @@ for (const [kind, [handler, ending]] of Object.entries({
   test(`a death by ${kind} is one error`, async () => {
     const { app, records } = newApp();
     const { id } = await app.task(newName(), { maxAttempts: 2, timeoutMs: 200 }, handler).enqueue();
-    await app.drain({ skipDelays: true });
+    await app.drain({ skipDelays: true, raiseErrors: false });
 
     const errors = records.filter(({ level }) => level === "error");
     assert.equal(errors.length, 1);
@@ -129,6 +129,6 @@ test("a tracker that watches the console gets an error of several lines", async 
   const { mock } = t.mock.method(console, "error", () => {});
   const app = new App(client);
   await app.task(newName(), { maxAttempts: 1 }, () => Promise.reject(error)).enqueue();
-  await app.drain();
+  await app.drain({ raiseErrors: false });
   assert.equal(mock.calls[0].arguments[1], error);
 });

@@ -17,7 +17,7 @@ async function runInside(middleware, handler, options) {
     .use(middleware)
     .task(newName(), { maxAttempts: 1, ...options }, handler)
     .enqueue();
-  await app.drain();
+  await app.drain({ raiseErrors: false });
   return job;
 }
 
@@ -33,7 +33,7 @@ test("middleware surrounds each attempt, the first outermost", async () => {
   const task = app.task(newName(), (_input, { attempt }) => (events.push(attempt), attempt === 1 ? fail() : "done"));
   const job = await task.enqueue();
 
-  await app.drain({ skipDelays: true });
+  await app.drain({ skipDelays: true, raiseErrors: false });
   assert.equal(events.join(" "), "outer inner 1 /inner /outer outer inner 2 /inner /outer");
   assert.equal(await job.result(), "done");
 });
@@ -48,14 +48,14 @@ test("middleware sees the job, also if its input is invalid", async () => {
     }),
   );
   const { name } = app.task(newName(), { schema: z.number(), maxAttempts: 2 }, fail);
-  await app.drain();
+  await app.drain({ raiseErrors: false });
 
   for (const [value, error] of [
     [{ n: 1 }, "InvalidInputError"],
     ["no JSON", "SyntaxError"],
   ]) {
     const { id } = await client.publish(name, value);
-    await app.drain({ skipDelays: true });
+    await app.drain({ skipDelays: true, raiseErrors: false });
     assert.deepEqual(seen.splice(0), [
       [name, id, 1, false, value, error],
       [name, id, 2, true, value, error],

@@ -126,7 +126,7 @@ test("a timeout ends a wait inside the job", async () => {
     .task(newName(), { timeoutMs: 200, maxAttempts: 1 }, () => never.result().catch(thrown.open))
     .enqueue();
 
-  await app.drain({ logger: newLogger() });
+  await app.drain({ logger: newLogger(), raiseErrors: false });
   assert.equal((await thrown).name, "HandlerTimeoutError");
   await assert.rejects(job.result(), /HandlerTimeoutError/);
 });

@@ -68,7 +68,7 @@ test("a start that has lost a race loses again if its order was not saved", asyn
   });
   const job = await parent.enqueue();
 
-  await app.drain({ skipDelays: true });
+  await app.drain({ skipDelays: true, raiseErrors: false });
   assert.deepEqual([winners, (await job.status()).state_name], [["fast", "fast"], "done"]);
 });
 
@@ -158,7 +158,7 @@ test("a new step gives a job its attempts again, and the worker counts as the br
   });
   const job = await task.enqueue();
 
-  await app.drain({ skipDelays: true });
+  await app.drain({ skipDelays: true, raiseErrors: false });
   assert.equal((await job.status()).state_name, "done");
   assert.deepEqual(seen, ["a 1 false", "a 2 true", "b 1 false", "b 2 true", "c 1 false", "c 2 true"]);
   assert.deepEqual(

@@ -22,7 +22,7 @@ async function finish(handler, { app = newApp().app, skipDelays = true } = {}) {
     return handler({ ...job, step: job.step, note, run: ++runs });
   });
   const job = await task.enqueue();
-  await app.drain({ skipDelays });
+  await app.drain({ skipDelays, raiseErrors: false });
 
   const { state_name: state, result, attempts, last_error } = await job.status();
   return { state, result, attempts, error: last_error?.split("\n")[0], effects };
@@ -192,7 +192,8 @@ test("the step of a later onDead handler does not go past the error of an earlie
   task.onDead((_job, { step }) => step.run("other", () => calls.push("other")));
   await task.enqueue();
 
-  for (const deadline = Date.now() + 20_000; calls.length < 3 && Date.now() < deadline;) await app.drain();
+  for (const deadline = Date.now() + 20_000; calls.length < 3 && Date.now() < deadline;)
+    await app.drain({ raiseErrors: false });
   assert.deepEqual(calls, ["flaky", "other", "flaky"]);
 });
 

@@ -170,7 +170,7 @@ test("an attempt ends only after its running steps, which are saved", async () =
   );
   const job = await task.enqueue();
 
-  await app.drain({ skipDelays: true });
+  await app.drain({ skipDelays: true, raiseErrors: false });
   assert.deepEqual([await job.result(), runs], [[1, "fast"], [1]]);
 });
 

@@ -78,7 +78,7 @@ test("any thrown value fails only its attempt", async () => {
   const task = app.task(newName(), { maxAttempts: 1 }, (index) => Promise.reject(values[index]));
   const jobs = await Promise.all(values.map((_, index) => task.enqueue(index)));
 
-  assert.equal(await app.drain({ logger: newLogger() }), values.length);
+  assert.equal(await app.drain({ logger: newLogger(), raiseErrors: false }), values.length);
   for (const job of jobs) assert.equal((await job.status()).state_name, "dead");
 });
 

@@ -1,6 +1,8 @@
 import assert from "node:assert/strict";
+import { execFile } from "node:child_process";
 import { once } from "node:events";
 import { test } from "node:test";
+import { promisify } from "node:util";
 
 import { NotFoundError } from "mortarmq";
 import { App, Postpone, Retry } from "mortarmq/tasks";
@@ -8,7 +10,7 @@ import { Broker } from "mortarmq/testing";
 import { z } from "zod";
 
 import { Repeats } from "../dist/tasks/worker/repeats.js";
-import { fail, newApp, newLogger, newName, PACKAGE, startNode } from "./support-tasks.js";
+import { fail, newApp, newLogger, newName, PACKAGE, startNode, writeFiles } from "./support-tasks.js";
 import { broker as production, client } from "./support.js";
 
 async function startBroker(t) {
@@ -31,6 +33,37 @@ test("a test runs no job of the app's own broker", async (t) => {
   await broker.stop();
   assert.equal((await app.job(real.id).status()).state_name, "delayed");
   assert.equal(process.env.MORTARMQ_TEST_BROKERS, undefined);
+});
+
+test("a test without a test broker reaches no other", async (t) => {
+  const name = newName();
+  const cwd = writeFiles(t, {
+    "forgetful.test.mjs": `
+      import assert from "node:assert/strict";
+      import { test } from "node:test";
+      import { App } from "mortarmq/tasks";
+
+      const app = new App();
+      const remind = app.task("${name}", () => 1);
+
+      test("forgetful", async () => {
+        assert.equal(await remind(), 1);
+        for (const call of [remind.enqueue, remind.enqueued, () => app.drain(), () => app.run()]) {
+          await assert.rejects(call(), /Broker.start.*MORTARMQ_TEST_REAL_BROKER=1/);
+        }
+        process.env.MORTARMQ_TEST_REAL_BROKER = "1";
+        await remind.enqueue();
+      });`,
+  });
+  const env = { PATH: process.env.PATH, MORTARMQ_URL: production.url };
+  await promisify(execFile)(process.execPath, ["--test", "forgetful.test.mjs"], { cwd, env });
+  assert.equal((await client.getGroup(name)).depth, 1);
+
+  const program = `import { App } from "mortarmq/tasks"; await new App().task("${name}", () => {}).enqueue();`;
+  await promisify(execFile)(process.execPath, ["--input-type=module", "--eval", program], {
+    cwd,
+    env: { ...env, NODE_ENV: "test" },
+  });
 });
 
 test("a child process uses the test's broker", async (t) => {
@@ -66,7 +99,7 @@ test("raiseErrors throws the first failure, and settles it", async () => {
   const task = app.task(newName(), () => Promise.reject(error));
   const jobs = [await task.enqueue(), await task.enqueue()];
 
-  await assert.rejects(app.drain({ raiseErrors: true, skipDelays: true }), (thrown) => thrown === error);
+  await assert.rejects(app.drain({ skipDelays: true }), (thrown) => thrown === error);
   const statuses = await Promise.all(jobs.map((job) => job.status()));
   assert.deepEqual(statuses.map(({ state, attempts }) => `${state} ${attempts}`).sort(), ["pending 0", "scheduled 1"]);
   await assert.rejects(app.drain({ raiseErrors: 1 }), /raiseErrors must be true or false/);
@@ -80,23 +113,23 @@ test("raiseErrors lets a job postpone itself, and retry until its last attempt",
     new Retry("last", { delayMs: 1 }),
   ];
   await app.task(newName(), { maxAttempts: 2 }, () => Promise.reject(verdicts.shift())).enqueue();
-  await assert.rejects(app.drain({ raiseErrors: true, skipDelays: true }), { name: "Retry", message: "last" });
+  await assert.rejects(app.drain({ skipDelays: true }), { name: "Retry", message: "last" });
 });
 
 test("raiseErrors throws a timeout, and the errors of middleware and onDead", async () => {
   const slow = newApp().app;
   await slow.task(newName(), { timeoutMs: 20 }, (_input, { signal }) => once(signal, "abort")).enqueue();
-  await assert.rejects(slow.drain({ raiseErrors: true }), { name: "HandlerTimeoutError" });
+  await assert.rejects(slow.drain(), { name: "HandlerTimeoutError" });
 
   const surrounded = newApp().app.use(fail);
   await surrounded.task(newName(), () => {}).enqueue();
-  await assert.rejects(surrounded.drain({ raiseErrors: true }), /boom/);
+  await assert.rejects(surrounded.drain(), /boom/);
 
   const { app } = newApp();
   app.onDead(() => Promise.reject(new Error("in onDead")));
   await app.task(newName(), { maxAttempts: 1 }, fail).enqueue();
-  await assert.rejects(app.drain({ raiseErrors: true }), /boom/);
-  await assert.rejects(app.drain({ raiseErrors: true }), /in onDead/);
+  await assert.rejects(app.drain(), /boom/);
+  await assert.rejects(app.drain(), /in onDead/);
 });
 
 test("enqueued lists the waiting inputs in order", async () => {
@@ -105,7 +138,7 @@ test("enqueued lists the waiting inputs in order", async () => {
   assert.deepEqual(await task.enqueued(), []);
 
   for (const n of [0, 1]) await task.enqueue(n);
-  await app.drain({ logger: newLogger() });
+  await app.drain({ logger: newLogger(), raiseErrors: false });
   const later = Array.from({ length: 30 }, (_, index) => index + 2);
   for (const n of later) await task.enqueue(n, { delayMs: n % 2 ? 3_600_000 : 0 });
   assert.deepEqual(await task.enqueued(), [1, ...later]);

@@ -14,7 +14,7 @@ function define(options, handler) {
   const app = new App(client);
   const logger = newLogger();
   const task = app.task(newName(), options, handler);
-  return { app, task, log: logger.lines, drain: (options) => app.drain({ logger, ...options }) };
+  return { app, task, log: logger.lines, drain: (options) => app.drain({ logger, ...options, raiseErrors: false }) };
 }
 
 test("any JSON is an input and a result", async () => {

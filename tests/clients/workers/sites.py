@@ -25,7 +25,7 @@ MEMORY_LIMIT = "180MiB"
 """Above the size of a fresh process, and below that of one that has leaked."""
 
 ENDED = ("done", "dead", "canceled", "dropped")
-_OWN_PREFIXES = ("MORTARMQ_", "SENTRY_", "npm_")
+_OWN_PREFIXES = ("MORTARMQ_", "PYTEST_", "SENTRY_", "npm_")
 _CLIENTS = Path(os.environ.get("WORKER_CLIENTS") or Path(__file__).parents[3] / "clients").absolute()
 
 

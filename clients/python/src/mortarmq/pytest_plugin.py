@@ -1,11 +1,19 @@
 """Fixtures that pytest finds by itself once the package is installed."""
 
-from collections.abc import Iterator
+from collections.abc import Generator, Iterator
 
 import pytest
 
+from . import _test_brokers
 from .client import Client
 from .testing import Broker
+
+
+@pytest.hookimpl(hookwrapper=True)
+def pytest_runtest_protocol(item: pytest.Item) -> Generator[None, object, None]:
+    _test_brokers.pytest_tests.add(item)
+    yield
+    _test_brokers.pytest_tests.discard(item)
 
 
 @pytest.fixture

@@ -47,11 +47,14 @@ class Broker:
 
         if self._redirects_apps:
             _test_brokers.add(self.url)
+        else:
+            _test_brokers.without_redirect.add(self)
         return self
 
     def __exit__(self, *exception: object) -> None:
         if self._owner == process_id():
             _test_brokers.remove(self.url)
+            _test_brokers.without_redirect.discard(self)
             self._remove()
 
     def kill(self) -> None:

@@ -5,11 +5,11 @@ import { runInThisContext } from "node:vm";
 import { shared } from "../copies.js";
 import { Client, nodesOf } from "./index.js";
 
-/** Returns the client itself, unless test brokers run and it leads to another broker. */
+/** Returns the client itself, unless test brokers run and it leads to another broker, or a test runs without one. */
 export function redirected(client: Client): Client {
   const brokers = listedBrokers();
   const newest = brokers.at(-1);
-  if (newest === undefined) return client;
+  if (newest === undefined) return needsTestBroker() ? refusing(client) : client;
 
   const { urls, timeoutMs, tracing } = nodesOf(client);
   if (urls.every((url) => brokers.includes(url))) return client;
@@ -18,6 +18,21 @@ export function redirected(client: Client): Client {
   const substitute = clients.get(client) ?? new Client({ urls: newest, token: "", timeoutMs, tracing });
   substitutes.set(newest, clients.set(client, substitute));
   return substitute;
+}
+
+/** Only a request fails, because a test can call a task directly without any broker. */
+function refusing(client: Client): Client {
+  const substitute = refusers.get(client) ?? new Client({ urls: nodesOf(client).urls, token: "" });
+  nodesOf(substitute).refusal =
+    "a test is running without a test broker, so this app would use its real one; start one first, with " +
+    `\`await Broker.start()\` from mortarmq/testing. To use the real broker, set ${OPT_OUT}=1`;
+  refusers.set(client, substitute);
+  return substitute;
+}
+
+function needsTestBroker(): boolean {
+  const { env } = process;
+  return RUNNER_VARIABLES.some((name) => env[name]) && withoutRedirect.size === 0 && env[OPT_OUT] !== "1";
 }
 
 export function listTestBroker(url: string): void {
@@ -54,3 +69,10 @@ const VARIABLE = "MORTARMQ_TEST_BROKERS";
 const ownBrokers = shared("testBrokers", () => new Set<string>());
 /** By the URL of a test broker. Tasks remember their topics for each client, so no client serves two brokers. */
 const substitutes = new Map<string, WeakMap<Client, Client>>();
+const refusers = new WeakMap<Client, Client>();
+
+/** The running test brokers of this process that leave every app its address, which may be that of a proxy. */
+export const withoutRedirect = shared("testBrokersWithoutRedirect", () => new Set<object>());
+/** `node --test`, Jest and Vitest set these in the processes that run tests. */
+const RUNNER_VARIABLES = ["NODE_TEST_CONTEXT", "JEST_WORKER_ID", "VITEST_WORKER_ID"];
+const OPT_OUT = "MORTARMQ_TEST_REAL_BROKER";

@@ -60,7 +60,7 @@ export class App<Provided = object> {
     return this.#registry.name;
   }
 
-  /** While a `Broker` of `mortarmq/testing` runs, this is a client of that broker. */
+  /** While a `Broker` of `mortarmq/testing` runs, this is a client of that broker. In a test without one, it fails. */
   get client(): Client {
     return redirected(this.#client);
   }
@@ -182,7 +182,7 @@ export class App<Provided = object> {
   /**
    * For tests: runs jobs until none is due, and returns the number of attempts. Middleware, hooks and `onDead` run too.
    *
-   * A failure is logged and stored, and with `raiseErrors` also thrown. No schedule is set.
+   * It throws the first failure, unless `raiseErrors` is false. No schedule is set.
    */
   async drain(options: DrainOptions = {}): Promise<number> {
     checkNames(options, ["skipDelays", "raiseErrors", "concurrency", "tasks", "logger"]);

@@ -17,7 +17,7 @@ afterEach(() => broker.stop());
 test("a drain runs the jobs", async () => {
   const job = await add.enqueue({ a: 2, b: 3 });
   expect(await add.enqueued()).toStrictEqual([{ a: 2, b: 3 }]);
-  await app.drain({ raiseErrors: true });
+  await app.drain();
   expect(await job.result()).toBe(5);
 });
 
@@ -26,7 +26,7 @@ test("Reject of a module that was loaded again is still one", async () => {
   const job = await refuse.enqueue();
   const again = require("./tasks.js");
   expect(again.app).not.toBe(app);
-  await again.app.drain({ logger });
+  await again.app.drain({ logger, raiseErrors: false });
   await expect(require("./tasks.js").app.job(job.id).result()).rejects.toThrow(JobFailedError);
 });
 

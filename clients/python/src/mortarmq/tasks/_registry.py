@@ -43,7 +43,9 @@ class Registry:
     def client(self) -> Client:
         """An app is created at import, before a test starts its broker, so this follows the environment."""
         client = self._given or self._default_client()
-        if (test_urls := _test_brokers.urls()) and not set(client._nodes.urls) <= set(test_urls):
+        if not (test_urls := _test_brokers.urls()):
+            _test_brokers.refuse_inside_test()
+        elif not set(client._nodes.urls) <= set(test_urls):
             client = self._test_client(test_urls[-1], client)
 
         if client is not self._last_used:

@@ -39,7 +39,7 @@ class App:
     Args:
         client: Gives the nodes, credentials, timeout and tracing, also for asyncio. The default is `Client()`, which
             is replaced whenever its environment variables change. While a `mortarmq.testing.Broker` runs, the app
-            uses that instead.
+            uses that instead. Inside a test without one, it sends no request.
         name: Prefixes the names of its tasks, as in `billing.charge`, so that apps can share a cluster. It also lets
             the broker delete the schedule of a task that has left the code.
     """
@@ -163,7 +163,7 @@ class App:
         check_str("job_id", job_id)
         return Job(job_id, self._registry)
 
-    def drain(self, *, skip_delays: bool = False, raise_errors: bool = False) -> int:
+    def drain(self, *, skip_delays: bool = False, raise_errors: bool = True) -> int:
         """For tests: runs jobs until none is due, one at a time, and returns the number of attempts.
 
         It runs middleware, hooks and `on_dead` as a worker does, but sets no schedule. Blocking functions run on the
@@ -173,15 +173,15 @@ class App:
         Args:
             skip_delays: Also run delayed jobs and retries, so that a job that always fails ends up dead. This also ends
                 a `step.sleep` and a pause that has a duration, but not the backoff of `on_dead`.
-            raise_errors: Stop at the first failed attempt, and raise its exception. Otherwise a failure is only logged
-                and stored. `Postpone` is no failure, and `Retry` is one only in the last attempt.
+            raise_errors: Stop at the first failed attempt, and raise its exception. With `False`, a failure is only
+                logged and stored. `Postpone` is no failure, and `Retry` is one only in the last attempt.
 
         Raises:
             RuntimeError: A job keeps failing or postponing itself, or delayed jobs keep coming.
         """
         return drain(self._registry, skip_delays=skip_delays, raise_errors=raise_errors)
 
-    async def adrain(self, *, skip_delays: bool = False, raise_errors: bool = False) -> int:
+    async def adrain(self, *, skip_delays: bool = False, raise_errors: bool = True) -> int:
         """As `drain`, but `async` functions run on the caller's event loop, and blocking ones on a thread."""
         return await drain_async(self._registry, skip_delays=skip_delays, raise_errors=raise_errors)
 

@@ -22,7 +22,7 @@ export interface DrainOptions extends Pick<RunOptions, "tasks" | "logger"> {
   /** Also runs delayed jobs and retries at once, and ends sleeps and pauses with a duration, so that every job ends. */
   skipDelays?: boolean;
   /**
-   * Stops at the first failed attempt, settles it as usual, and throws its error.
+   * Stops at the first failed attempt, settles it as usual, and throws its error; true by default.
    * `Postpone` is no failure, and `Retry` is one only in the last attempt.
    */
   raiseErrors?: boolean;
@@ -32,7 +32,7 @@ type Waits = Registry["waits"];
 
 /** Returns the number of attempts. */
 export async function drain(client: Client, registry: Registry, options: DrainOptions): Promise<number> {
-  const { skipDelays = false, raiseErrors = false, concurrency = 1, tasks, logger } = options;
+  const { skipDelays = false, raiseErrors = true, concurrency = 1, tasks, logger } = options;
   checkFlag("raiseErrors", raiseErrors);
   const worker = new TaskWorker(client, registry, { concurrency, tasks, logger }, { raiseErrors, skipDelays });
 
