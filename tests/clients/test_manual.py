@@ -54,21 +54,12 @@ class Payment(models.Model):
     order_id = models.IntegerField()
     amount = models.IntegerField()
 """,
-    "shop/tests.py": """
-from .models import Payment
-
-class PayTest(TestCase):
-    def test_pay(self):
-        with self.captureOnCommitCallbacks(execute=True):
-            self.client.post("/pay/17")
-        assert Payment.objects.count() == 1
-""",
     # Replaces pytest-django, which would load itself into every other suite and take over its databases.
     "conftest.py": """
 import django, pytest
 django.setup()
 from django.db import transaction
-from django.test import Client, TestCase
+from django.test import Client
 
 @pytest.fixture
 def db():
@@ -79,10 +70,6 @@ def db():
 @pytest.fixture
 def client():
     return Client()
-
-@pytest.fixture
-def django_capture_on_commit_callbacks():
-    return TestCase.captureOnCommitCallbacks
 """,
 }
 
@@ -391,7 +378,7 @@ def django_site(shell, tmp_path):
     for file in tmp_path.rglob("*.py"):
         file.write_text(re.sub(r"(?<!\.)django\.tasks", "django_tasks", file.read_text()))
     shell.run("python manage.py makemigrations shop")
-    shell.run("python manage.py migrate shop")
+    shell.run("python manage.py migrate")
 
     assignment, worker = blocks(DJANGO_GUIDE, "sh")[0].split(maxsplit=1)
     shell.variables.update([assignment.split("=")])

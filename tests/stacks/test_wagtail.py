@@ -1,4 +1,4 @@
-"""A new Wagtail site on PostgreSQL, with only the settings of the Django page. Wagtail enqueues inside transactions."""
+"""A new Wagtail site, with only the settings of the Django page. Wagtail enqueues inside transactions."""
 
 import os
 import re
@@ -20,16 +20,12 @@ STACKS = {
 DOCUMENTS = 100
 
 
-def documented_settings(uses_outbox):
-    page = (ROOT / "docs/clients/django.md").read_text()
-    settings = re.search(r"^TASKS = .*\n", page, re.M)[0]
-    return settings + (re.search(r'^TASKS.*"outbox".*\n', page, re.M)[0] if uses_outbox else "")
+def documented_settings():
+    return re.search(r"^# mysite/settings.py\n(.*?)^```", (ROOT / "docs/clients/django.md").read_text(), re.M | re.S)[1]
 
 
-@pytest.mark.parametrize(
-    ("release", "mode"),
-    [*((release, mode) for release in STACKS for mode in ("plain", "atomic_requests")), ("8.1.1", "outbox")],
-)
+@pytest.mark.parametrize("release", STACKS)
+@pytest.mark.parametrize("mode", ["plain", "atomic_requests", "sqlite"])
 def test_renamed_documents_are_found(release, mode, node, start, outbox, tmp_path):
     version, packages = STACKS[release]
     python = python_stack(f"wagtail-{release}", version, f"wagtail=={release}", "psycopg[binary]", *packages.split())
@@ -37,11 +33,13 @@ def test_renamed_documents_are_found(release, mode, node, start, outbox, tmp_pat
     site = tmp_path / "mysite"
 
     database = {"ENGINE": "django.db.backends.postgresql", "NAME": "postgres", "USER": "postgres", "PASSWORD": PASSWORD}
-    database |= {"HOST": "127.0.0.1", "PORT": outbox.server.port, "ATOMIC_REQUESTS": mode != "plain"}
+    database |= {"HOST": "127.0.0.1", "PORT": outbox.server.port, "ATOMIC_REQUESTS": mode == "atomic_requests"}
     with (site / "mysite/settings/base.py").open("a") as settings:
-        settings.write(f"DATABASES = {{'default': {database}}}\n{documented_settings(mode == 'outbox')}")
-        # Wagtail's search needs this on PostgreSQL.
-        settings.write("INSTALLED_APPS += ['django.contrib.postgres']\n")
+        settings.write(documented_settings())
+        if mode != "sqlite":
+            settings.write(f"DATABASES = {{'default': {database}}}\n")
+            # Wagtail's search needs this on PostgreSQL.
+            settings.write("INSTALLED_APPS += ['django.contrib.postgres']\n")
         if "Django==5" in packages:
             settings.write("INSTALLED_APPS += ['django_tasks']\n")
 
@@ -55,8 +53,6 @@ def test_renamed_documents_are_found(release, mode, node, start, outbox, tmp_pat
 
     start(python, "-m", "mortarmq", "worker", "mortarmq.django.tasks:app", cwd=site, **variables)
     until(lambda: "django.default" in node.http("GET", "/v1/topics").body.decode(), 120)
-    if mode == "outbox":
-        outbox.relay([node])
 
     editor = [python, Path(__file__).with_name("wagtail_editor.py"), str(DOCUMENTS)]
     assert int(subprocess.run(editor, stdout=subprocess.PIPE, **inside).stdout) == DOCUMENTS

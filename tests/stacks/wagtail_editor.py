@@ -19,8 +19,8 @@ from mortarmq.django.tasks import app  # noqa: E402
 
 def are_jobs_done():
     with connection.cursor() as cursor:
-        cursor.execute("SELECT FROM mortarmq_outbox")
-        if cursor.rowcount:
+        cursor.execute("SELECT 1 FROM mortarmq_unsent_job")
+        if cursor.fetchall():
             return False
     paths = app().client.balance("django.default")["paths"]
     return all(path["depth"] == 0 for path in paths)

@@ -7,7 +7,7 @@ import sys
 import time
 from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import closing, suppress
+from contextlib import closing, nullcontext, suppress
 from datetime import UTC, datetime, timedelta, timezone
 from importlib import import_module
 
@@ -49,10 +49,9 @@ def test_failure(tasks, queues):
     assert "return a / b" in text
 
 
-@pytest.mark.parametrize("on_commit", [False, True])
-def test_dead_job_outlasts_its_retention(tasks, configure, on_commit):
-    queues = configure(on_commit=on_commit)
-    with transaction.atomic():
+@pytest.mark.parametrize("block", [nullcontext, transaction.atomic])
+def test_dead_job_outlasts_its_retention(tasks, queues, block):
+    with block():
         result = tasks.divide.using(priority=7).enqueue(1, 0)
     queues.drain(skip_delays=True, raise_errors=False)
     (job,) = queues.client.list_jobs("django.default", "dead")
@@ -126,11 +125,10 @@ def test_priority_spans_tasks_and_defer_waits(tasks, queues):
     assert queues.job(later.id).status()["due_in_ms"] > 3_000_000
 
 
-@pytest.mark.parametrize("on_commit", [False, True])
-def test_get_result_equals_the_result_of_enqueue(tasks, configure, on_commit):
-    configure(on_commit=on_commit)
+@pytest.mark.parametrize("block", [nullcontext, transaction.atomic])
+def test_get_result_equals_the_result_of_enqueue(tasks, queues, block):
     later = datetime.now(timezone(timedelta(hours=2))) + timedelta(hours=1)
-    with transaction.atomic():
+    with block():
         results = [tasks.echo.using(run_after=at, priority=3).enqueue({1: ("a",)}) for at in (None, later) * 2]
 
     assert [tasks.echo.get_result(result.id) for result in results] == results
@@ -307,11 +305,10 @@ def test_bad_settings():
         ({"OPTIONS": {"url": ""}}, "unknown option 'url'"),
         ({"OPTIONS": {"unique": True}}, "share their queue"),
         ({"QUEUES": []}, "must list"),
-        ({"OPTIONS": {"on_commit": "other"}}, "on_commit .* alias of a database, not 'other'"),
-        ({"OPTIONS": {"outbox": ["postgres"]}}, "outbox .* alias of a database"),
-        ({"OPTIONS": {"outbox": True}}, "outbox .* needs PostgreSQL, and the database 'default' is SQLite"),
-        ({"OPTIONS": {"outbox_table": "jobs"}}, "outbox_table .* needs the option outbox"),
-        ({"OPTIONS": {"outbox": "postgres", "outbox_table": "a.b.c"}}, "outbox_table"),
+        ({"OPTIONS": {"database": "other"}}, "database .* alias of a database, not 'other'"),
+        ({"OPTIONS": {"on_commit": False}}, "no longer .* 'on_commit'.* INSTALLED_APPS, and run .*migrate`$"),
+        ({"OPTIONS": {"on_commit": "postgres"}}, "\"database\": 'postgres'"),
+        ({"OPTIONS": {"outbox": True}}, "no longer .* 'outbox'.*migrate.* `mortarmq outbox status`"),
     ]:
         with pytest.raises(ImproperlyConfigured, match=text):
             backend.Backend("default", params)
@@ -386,9 +383,9 @@ def test_locked_database_costs_no_attempt(app, payments, serve, caplog, monkeypa
         with closing(connections["default"]):
             return charge()
 
+    job = task.enqueue()
     with transaction.atomic():
         payments.create(amount=0)
-        job = task.enqueue()
         serve()
         until(lambda: "cannot use the database" in caplog.text)
     assert job.result(30) == 1

@@ -1,107 +1,105 @@
-"""The options `on_commit` and `outbox` of the Django backend."""
+"""Jobs that are rows of Django's transactions."""
 
+import asyncio
+import logging
 import os
 import subprocess
+import sys
+import threading
 import time
-from contextlib import contextmanager, suppress
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing, contextmanager, suppress
 from datetime import UTC, datetime, timedelta
 from importlib import import_module
-from types import SimpleNamespace
-from urllib.parse import quote
+from pathlib import Path
+from uuid import UUID
+from zlib import crc32
 
 import pytest
-from asgiref.sync import async_to_sync
-from django.conf import settings
+from asgiref.sync import async_to_sync, sync_to_async
+from django.core import checks
+from django.core.exceptions import ImproperlyConfigured
 from django.core.handlers.base import BaseHandler
+from django.core.management import call_command
+from django.core.signals import request_started
 from django.db import connections, transaction
-from django.test import override_settings
+from django.db.transaction import TransactionManagementError
+from django.test import modify_settings
 
 from django_project.fixtures import *  # noqa: F403
-from django_project.fixtures import outcome, status
+from django_project.fixtures import errors, outcome, status
 from harness import until
-from harness.nodes import Node, running
-from mortarmq import MortarMQError, Outgoing, RefusedError
+from mortarmq import Client, InvalidRequestError, NotFoundError, Outgoing
+from mortarmq.tasks import App, JobFailedError, step
 
-TABLE = "django_jobs"
+on_each_database = pytest.mark.parametrize("database", ["default", "postgres"])
 
 
 @contextmanager
-def rolled_back(using):
+def rolled_back(using="default"):
     with suppress(ZeroDivisionError), transaction.atomic(using):
         yield
         raise ZeroDivisionError
 
 
-def execute(statement):
-    with connections["postgres"].cursor() as cursor:
-        cursor.execute(statement)
-        return cursor.rowcount
+def outbox(module):
+    return import_module(f"mortarmq.django._outbox.{module}")
 
 
 @pytest.fixture
-def mortarmq_broker(tmp_path, monkeypatch):
-    """The relay needs the admin listener."""
-    with running(node := Node(tmp_path)):
-        monkeypatch.setenv("MORTARMQ_URL", node.url)
-        monkeypatch.delenv("MORTARMQ_TOKEN", raising=False)
-        yield node
-
-
-@pytest.fixture
-def relay(mortarmq_broker):
-    """Creates the outbox table, and returns a function that runs a relay until the table is empty."""
-    binary = os.environ["MORTARMQ_BINARY"]
-    url = "postgres://{PGUSER}@/{PGDATABASE}?port={PGPORT}&host=".format_map(os.environ) + quote(os.environ["PGHOST"])
-    command = [binary, "outbox", "relay", "--table", TABLE, "--admin", mortarmq_broker.address("admin")]
-    variables = {"MORTARMQ_OUTBOX_URL": url, "XDG_CONFIG_HOME": str(mortarmq_broker.directory)}
-
-    def relay():
-        if execute(f"SELECT FROM {TABLE}") and not connections["postgres"].in_atomic_block:
-            with subprocess.Popen(command, env=variables) as process:
-                try:
-                    until(lambda: not execute(f"SELECT FROM {TABLE}"))
-                finally:
-                    process.terminate()
-
-    execute(subprocess.check_output([binary, "outbox", "schema", "--table", TABLE], text=True))
-    yield relay
-    execute(f"DROP TABLE {TABLE}")
-
-
-@pytest.fixture(params=["on_commit", "outbox"])
-def run(request, configure, relay, tasks):
-    """Sets an option, and returns a function that runs the committed jobs, and returns the calls so far."""
-    options = {"outbox": "postgres", "outbox_table": TABLE} if request.param == "outbox" else {}
-    queues = configure(on_commit=True, **options)
-    queues.drain()
+def run(queues, tasks, unsent):
+    """Runs the jobs once the background has sent them, and returns the calls so far."""
 
     def run():
-        relay()
+        until(lambda: not unsent())
         queues.drain()
         return sorted(tasks.calls)
 
     return run
 
 
-def test_job_waits_for_the_commit(tasks, run, signals):
-    with transaction.atomic("postgres"):
-        with transaction.atomic("postgres"):
-            result = tasks.echo.enqueue(1)
-        assert (run(), signals) == ([], [])
-        assert tasks.echo.get_result(result.id) == result
-        enqueued = outcome(result)
+@pytest.fixture
+def no_senders(monkeypatch):
+    """Leaves committed rows in their table, as a process does that dies after its commit."""
+    monkeypatch.setattr(outbox("background"), "_start", lambda alias: None)
 
+
+@pytest.fixture
+def note(app):
+    """A task of `mortarmq.tasks`, which keeps the order of a key."""
+
+    @app.task(ordered=True)
+    def note(value):
+        note.calls.append(value)
+        return value
+
+    note.calls = []
+    return note
+
+
+@on_each_database
+def test_job_waits_for_the_commit(tasks, queues, run, signals, database):
+    with transaction.atomic(database):
+        with transaction.atomic(database):
+            result = tasks.echo.enqueue(1)
+        assert tasks.echo.get_result(result.id) == result
+        with pytest.raises(TransactionManagementError, match="after its transaction commits"):
+            tasks.echo.get_backend().job(result.id)
+        assert not queues.client.list_topics()
+
+    enqueued = outcome(result)
     assert signals == [("task_enqueued", enqueued)]
-    assert tasks.echo.get_result(enqueued["id"]) == result
+    assert tasks.echo.get_result(result.id) == result
     assert run() == [1]
 
+    outbox("sender").broker_ids.clear()
     result.refresh()
     assert (result.id, result.return_value) == (enqueued["id"], 1)
     assert signals[-1] == ("task_finished", outcome(result))
     assert tasks.echo.get_backend().job(result.id).result(30) == 1
 
 
-def test_rollback_drops_only_its_jobs(tasks, run, signals, framework):
+def test_rollback_drops_only_its_jobs(tasks, run, framework):
     with rolled_back("postgres"):
         dropped = [tasks.echo.enqueue(1)]
     with transaction.atomic("postgres"):
@@ -110,83 +108,116 @@ def test_rollback_drops_only_its_jobs(tasks, run, signals, framework):
             dropped.append(tasks.echo.enqueue(3))
         tasks.echo.enqueue(4)
 
-    assert len(signals) == 2
     assert run() == [2, 4]
     for result in dropped:
         with pytest.raises(framework.ResultDoesNotExist):
             result.refresh()
 
 
-@pytest.mark.parametrize("using", ["default", "postgres"])
-@pytest.mark.parametrize("reuses_ids", [False, True])
-def test_manual_savepoint_drops_only_its_jobs(tasks, run, signals, framework, using, reuses_ids):
-    with transaction.atomic(using):
-        transaction.clean_savepoints(using)
-        first = connections[using].savepoint()
-        dropped = [tasks.echo.enqueue(1)]
-        with transaction.atomic(using):
-            dropped.append(tasks.echo.enqueue(2))
-        transaction.savepoint_rollback(first, using)
-        tasks.echo.enqueue(3)
-        transaction.savepoint_commit(first, using)
-
-        if reuses_ids:
-            transaction.clean_savepoints(using)
-        second = connections[using].savepoint()
-        dropped.append(tasks.echo.enqueue(4))
-        transaction.savepoint_rollback(second, using)
-        tasks.echo.enqueue(5)
-        with rolled_back(using):
-            dropped.append(tasks.echo.enqueue(6))
-
-    assert len(signals) == 2
-    assert run() == [3, 5]
-    for result in dropped:
-        with pytest.raises(framework.ResultDoesNotExist):
-            result.refresh()
+@on_each_database
+def test_manual_savepoint_drops_only_its_jobs(tasks, run, database):
+    with transaction.atomic(database):
+        savepoint = transaction.savepoint(database)
+        tasks.echo.enqueue(1)
+        transaction.savepoint_rollback(savepoint, database)
+        tasks.echo.enqueue(2)
+    assert run() == [2]
 
 
-def test_job_outside_a_transaction(tasks, run, signals):
-    result = tasks.echo.enqueue(1)
-    assert signals == [("task_enqueued", outcome(tasks.echo.get_result(result.id)))]
+def test_manual_transaction(tasks, run):
+    transaction.set_autocommit(False, "postgres")
+    try:
+        tasks.echo.enqueue(1)
+        transaction.rollback("postgres")
+        tasks.echo.enqueue(2)
+        transaction.commit("postgres")
+    finally:
+        transaction.set_autocommit(True, "postgres")
+    assert run() == [2]
+
+
+def test_commit_callback_that_raises_loses_no_job(tasks, run, monkeypatch):
+    monkeypatch.setattr(outbox("background"), "_POLL_INTERVAL", 0.05)
+    with suppress(ZeroDivisionError), transaction.atomic():
+        transaction.on_commit(lambda: 1 / 0)
+        tasks.echo.enqueue(1)
     assert run() == [1]
 
 
-@pytest.mark.parametrize(("outer", "inner"), [("default", "postgres"), ("postgres", "default")])
-def test_job_waits_for_every_database(tasks, run, outer, inner):
-    with rolled_back(outer), transaction.atomic(inner):
-        tasks.echo.enqueue(1)
-    with transaction.atomic(outer), rolled_back(inner):
-        tasks.echo.enqueue(2)
-    with transaction.atomic(outer):
-        with transaction.atomic(inner):
-            tasks.echo.enqueue(3)
-        assert run() == []
-    assert run() == [3]
+def test_job_outside_a_transaction_is_no_row(tasks, queues, no_senders):
+    assert queues.client.job(tasks.echo.enqueue(1).id)["state_name"] == "pending"
 
 
-def test_alias_waits_for_one_database(tasks, configure):
-    queues = configure(on_commit="postgres")
-    with rolled_back("default"):
-        with transaction.atomic("postgres"):
+def test_several_transactions_need_an_option(tasks, configure, note, unsent):
+    with transaction.atomic("default"), transaction.atomic("postgres"):
+        with pytest.raises(TransactionManagementError, match='"database": '):
             tasks.echo.enqueue(1)
-            assert queues.drain() == 0
-        assert queues.drain() == 1
+        with pytest.raises(TransactionManagementError, match=r"options\(database="):
+            note.enqueue(1)
+
+    queues = configure(database="postgres")
+    with rolled_back("default"):
+        tasks.echo.enqueue(2)
+        with transaction.atomic("postgres"):
+            tasks.echo.enqueue(3)
+            note.options(database="postgres").enqueue(3)
+    until(lambda: not unsent())
+    queues.drain()
+    assert (tasks.calls, note.enqueued()) == ([3], [{"value": 3}])
 
 
-def test_aenqueue(tasks, run):
+def test_missing_app_or_table_fails_before_the_commit(tasks, queues, note, monkeypatch):
+    assert checks.run_checks() == []
+    with modify_settings(INSTALLED_APPS={"remove": "mortarmq.django"}):
+        assert [it.id for it in checks.run_checks()] == ["mortarmq.W001"]
+        for task in (tasks.echo, note):
+            with transaction.atomic(), pytest.raises(ImproperlyConfigured, match='"mortarmq.django" to INSTALLED_APPS'):
+                task.enqueue(1)
+            task.enqueue(2)
+
+    call_command("migrate", "mortarmq", "zero", database="postgres", verbosity=0)
+    monkeypatch.setattr("mortarmq.django._transactions.with_table", set())
+    try:
+        with transaction.atomic("postgres"), pytest.raises(ImproperlyConfigured, match="--database postgres"):
+            tasks.echo.enqueue(3)
+    finally:
+        call_command("migrate", "mortarmq", database="postgres", verbosity=0)
+
+
+def test_migration_matches_the_models():
+    call_command("makemigrations", "mortarmq", check=True, dry_run=True, verbosity=0)
+
+
+def test_aenqueue(tasks, run, app, note):
+    async def view(number):
+        return await tasks.echo.aenqueue(number), await note.aenqueue(number), await note.aenqueue_many([-number])
+
     with rolled_back("postgres"):
-        async_to_sync(tasks.echo.aenqueue)(1)
+        async_to_sync(view)(1)
     with transaction.atomic("postgres"):
-        result = async_to_sync(tasks.echo.aenqueue)(2)
-        assert (run(), async_to_sync(tasks.echo.aget_result)(result.id)) == ([], result)
+        result, job, _ = async_to_sync(view)(2)
+        assert async_to_sync(tasks.echo.aget_result)(result.id) == result
+        with pytest.raises(TransactionManagementError):
+            async_to_sync(job.aresult)()
+
     assert run() == [2]
+    assert async_to_sync(app.adrain)() == 2
+    assert (async_to_sync(app.job(job.id).aresult)(30), sorted(note.calls)) == (2, [-2, 2])
+
+
+def test_blocking_view_under_asgi_can_run_an_event_loop(app):
+    async def enqueue():
+        job = await app.task(lambda: None, name="plain").aenqueue()
+        await app.aclose()
+        return job
+
+    job = asyncio.run(sync_to_async(lambda: asyncio.run(enqueue()))())
+    assert job.status()["state_name"] == "pending"
 
 
 def test_atomic_requests(tasks, run, monkeypatch):
     def view(number):
         tasks.echo.enqueue(number)
-        assert run() == []
         return 1 / number
 
     monkeypatch.setitem(connections.settings["postgres"], "ATOMIC_REQUESTS", True)
@@ -220,105 +251,272 @@ def test_invalid_job_fails_before_the_commit(tasks, run, value):
 
 
 @pytest.mark.parametrize("skew", [-3600, 0, 3600])
-def test_result_is_found_among_many_jobs_with_a_wrong_clock(tasks, configure, monkeypatch, skew):
-    queues = configure(on_commit=True)
+def test_result_id_of_0_5_0_is_found_among_many_jobs_with_a_wrong_clock(tasks, queues, skew):
     queues.drain()
-    clock = SimpleNamespace(time=lambda: time.time() + skew)
-    monkeypatch.setattr(import_module("mortarmq.django.tasks"), "time", clock)
-
-    results = []
-    for _ in range(3):
-        with transaction.atomic():
-            results.append(tasks.echo.enqueue(1))
+    ids = []
+    for number in range(3):
+        checksum = crc32(b"django.mail") & 0xFFF
+        ids.append(str(UUID(f"{int((time.time() + skew) * 1000):012x}70648{checksum:03x}{number:012x}")))
+        call = {"task": tasks.echo.module_path, "args": [number], "kwargs": {}}
+        queues.client.publish("django.mail", call, priority=100, headers={"django-result-id": ids[-1]})
         queues.client.publish_batch("django.mail", [Outgoing({}, priority=100)] * 700)
-    assert [tasks.echo.get_result(result.id) for result in results] == results
+    assert [tasks.echo.get_result(it).args for it in ids] == [[0], [1], [2]]
 
 
-def test_broker_that_is_down_at_the_commit(tasks, configure, mortarmq_broker, signals, caplog, monkeypatch):
-    queues = configure(on_commit=True)
-    monkeypatch.setattr(queues.client._nodes, "timeout", 0.2)
-    results, callbacks = [], []
-
-    @transaction.atomic
-    def view():
-        results.append(tasks.echo.enqueue(1))
-        # After the first failure, the others must not wait for the broker again.
-        transaction.on_commit(lambda: monkeypatch.setattr(queues.client._nodes, "timeout", 3600))
-        transaction.on_commit(lambda: callbacks.append("ran"))
-        results.extend(tasks.echo.enqueue(number) for number in (2, 3))
-        mortarmq_broker.kill()
-
-    with pytest.raises(MortarMQError):
-        view()
-    logged = [record.getMessage() for record in caplog.records if record.levelname == "ERROR"]
-    assert [result.id in text for result, text in zip(results, logged, strict=True)] == [True] * 3
-    assert (callbacks, signals) == (["ran"], [])
-
-
-def test_refused_job_does_not_lose_the_others(tasks, configure):
-    queues = configure(on_commit=True)
-    queues.drain()
-    queues.client.update_topic("django.default", schema={"type": "string"})
-
-    @transaction.atomic
-    def view():
-        tasks.urgent.enqueue()
-        tasks.echo.enqueue(1)
-
-    with pytest.raises(RefusedError):
-        view()
-    queues.drain()
-    assert tasks.calls == [1]
-
-
-@pytest.mark.parametrize("on_commit", [False, True])
-def test_outbox_row_joins_the_transaction_without_a_broker(tasks, configure, mortarmq_broker, relay, on_commit):
-    queues = configure(on_commit=on_commit, outbox="postgres", outbox_table=TABLE)
+@on_each_database
+def test_view_needs_no_broker(tasks, run, note, mortarmq_broker, caplog, database):
     mortarmq_broker.kill()
-    with transaction.atomic("postgres"):
-        result = tasks.echo.enqueue(1)
-        assert execute(f"SELECT FROM {TABLE}") == 1
+    with transaction.atomic(database):
+        result, job = tasks.echo.enqueue(1), note.enqueue(2)
     assert status(tasks.echo.get_result(result.id)) == "READY"
+    with pytest.raises(TimeoutError, match="still waits in the database"):
+        job.result(0)
+    until(lambda: "jobs wait in the table" in caplog.text)
 
-    mortarmq_broker.start()
-    until(mortarmq_broker.is_ready)
-    queues.drain()
-    relay()
-    queues.drain()
-    assert tasks.echo.get_result(result.id).return_value == 1
+    mortarmq_broker.restart()
+    assert (run(), job.status()["state_name"]) == ([1], "pending")
 
 
-def test_job_waits_for_the_relay(tasks, configure, relay, monkeypatch):
-    queues = configure(outbox="postgres", outbox_table=TABLE)
+def test_refused_job_stays_and_blocks_no_other(tasks, queues, unsent, caplog):
     queues.drain()
+    queues.client.update_topic("django.mail", schema={"properties": {"args": {"items": {"type": "integer"}}}})
+    with transaction.atomic():
+        results = [tasks.echo.enqueue(value) for value in (1, 2, "text", 3)]
+
+    until(lambda: len(unsent()) == 1)
+    queues.drain()
+    refused = tasks.echo.get_result(results[2].id)
+    assert (tasks.calls, status(refused), errors(refused)[0][0]) == ([1, 2, 3], "FAILED", InvalidRequestError)
+    assert [refused.id in it.getMessage() for it in caplog.records if it.levelno == logging.ERROR] == [True]
+    with pytest.raises(InvalidRequestError, match="has refused"):
+        queues.job(refused.id).result()
+
+    queues.client.delete_topic("django.mail")
+    outbox("models").UnsentJob.objects.update(error=None)
+    queues.drain()
+    assert tasks.echo.get_result(refused.id).return_value == "text"
+
+
+def test_topics_that_cannot_be_sent_block_no_other(tasks, queues, unsent, no_senders):
+    queues.client.create_topic("django.default", preset="jobs")
+    with transaction.atomic():
+        for _ in range(150):
+            tasks.urgent.enqueue()
+            tasks.divide.enqueue(1)
+        tasks.echo.enqueue(1)
+    outbox("models").UnsentJob.objects.filter(message__contains="divide").update(topic="unknown")
+
+    failures = outbox("sender").Sender("default").send()
+    assert sorted(topic for _, topic in failures) == ["django.default", "unknown"]
+    assert ([row.error for row in unsent()], len(queues.client.peek("django.mail"))) == ([None] * 300, 1)
+
+
+@on_each_database
+def test_task_joins_the_transaction(app, note, unsent, database):
+    @app.task
+    def caller():
+        return note.enqueue(2)
+
+    with rolled_back(database):
+        dropped = [note.enqueue(1), caller(), *note.enqueue_many([3])]
+        assert note.enqueued() == [{"value": 1}, {"value": 2}, {"value": 3}]
+    with transaction.atomic(database):
+        job = note.enqueue(4)
+        with pytest.raises(TransactionManagementError, match="after its transaction commits"):
+            job.result()
+
+    assert (job.status()["state_name"], note.enqueued(), app.drain()) == ("pending", [{"value": 4}], 1)
+    outbox("sender").broker_ids.clear()
+    assert app.job(job.id).result(30) == 4
+    for job in dropped:
+        with pytest.raises(NotFoundError):
+            job.status()
+
+
+def test_task_keeps_its_options(app, no_senders, monkeypatch):
+    plain = app.task(lambda value: value, name="plain", max_priority=3)
+    unique = app.task(lambda value: value, name="unique", unique=True)
+    once = plain.options(idempotency_key="é 1")
+    first = [once.enqueue(1), *once.enqueue_many([2, 3])]
+
+    with transaction.atomic():
+        repeats = [once.enqueue(1), *once.enqueue_many([2, 3]), once.enqueue(1)]
+        delayed = plain.options(delay=7200, priority=2, key="acme").enqueue(4)
+        expired = plain.options(ttl=60).enqueue(5)
+        latest = [unique.options(unique_key="k").enqueue(number) for number in (6, 7)]
+        for options in ({"key": "é" * 128}, {"idempotency_key": ""}):
+            with pytest.raises(ValueError, match="255 bytes"):
+                plain.options(**options).enqueue(8)
+
+    monkeypatch.setattr(outbox("sender"), "_now_ms", lambda: int(time.time() * 1000) + 3_600_000)
+    assert app.drain() == 4
+    assert [job.status()["id"] for job in repeats] == [job.id for job in (*first, first[0])]
+    assert [job.result(30) for job in latest] == [7, 7]
+    assert delayed.status()["due_in_ms"] == pytest.approx(3_600_000, abs=60_000)
+    assert [message.key for message in app.client.peek("plain", partition=2)] == ["acme"]
+    with pytest.raises(JobFailedError, match="ttl"):
+        expired.result(30)
+
+
+def test_step_waits_for_a_job_of_its_transaction(app, note):
+    @app.task
+    def parent():
+        job_id = step.run("enqueue", transaction.atomic(lambda: note.enqueue(7).id))
+        return step.wait("noted", app.job(job_id))
+
+    job = parent.enqueue()
+    app.drain()
+    assert job.result(30) == 7
+
+
+def test_apps_with_one_task_and_two_brokers_are_refused(note):
+    other = App(Client("http://127.0.0.1:1"), name=None).task(lambda value: None, name="note")
+    with transaction.atomic(), pytest.raises(ValueError, match="another name"):
+        other.enqueue(1)
+    other._registry.definitions.clear()
+
+
+def test_job_outside_a_transaction_does_not_overtake(app, note, no_senders):
+    keyed = note.options(key="k")
     with transaction.atomic("postgres"):
-        result = tasks.echo.enqueue(1)
-        with pytest.raises(Exception, match="waits for a commit or in the outbox"):
-            tasks.echo.get_backend().job(result.id)
+        keyed.enqueue(1)
+    keyed.enqueue(2)
+    app.drain()
+    assert note.calls == [1, 2]
+
+
+@on_each_database
+def test_several_senders_keep_the_order_and_send_once(app, note, unsent, database):
+    is_done = threading.Event()
+
+    def send():
+        sender = outbox("sender").Sender(database)
+        with closing(connections[database]):
+            while not is_done.wait(0.005):
+                assert not sender.send()
+
+    with ThreadPoolExecutor() as threads:
+        senders = [threads.submit(send) for _ in range(3)]
+        try:
+            for number in range(0, 300, 5):
+                with transaction.atomic(database):
+                    note.options(key="k").enqueue_many(range(number, number + 5))
+            until(lambda: not unsent())
+        finally:
+            is_done.set()
+    assert [sender.result() for sender in senders] == [None] * 3
+    assert [message.json()["value"] for message in app.client.peek("note", limit=1000)] == list(range(300))
+
+
+def test_sender_repeats_nothing_after_a_stall_or_a_locked_database(app, note, no_senders, monkeypatch):
+    with transaction.atomic():
+        note.enqueue(1)
+    sender = outbox("sender").Sender("default")
+    with monkeypatch.context() as patch:
+        patch.setattr(outbox("sender"), "_READ_AGE_MAX", -1)
+        assert (len(sender.send()), app.client.list_topics()) == (1, [])
 
     with monkeypatch.context() as patch:
-        patch.setattr("mortarmq.django._outbox.sleep", lambda _: relay())
-        job = tasks.echo.get_backend().job(result.id)
-    queues.drain()
-    assert job.result(30) == 1
+        patch.setattr(outbox("sender"), "transaction", None)
+        with pytest.raises(AttributeError):
+            sender.send()
+    # The broker forgets the idempotency keys of a topic with it.
+    app.client.delete_topic("note")
+    assert (sender.send(), note.enqueued()) == ({}, [])
 
 
-def test_manual_transaction_is_refused(tasks, configure):
-    queues = configure(on_commit=True)
-    transaction.set_autocommit(False)
-    try:
-        with pytest.raises(transaction.TransactionManagementError):
-            tasks.echo.enqueue(1)
-    finally:
-        transaction.set_autocommit(True)
-    assert queues.drain() == 0
+def test_sqlite_transaction_that_reads_first_waits_for_the_sender(tasks, payments, run):
+    for number in range(100):
+        with transaction.atomic():
+            count = payments.count()
+            time.sleep(0.002)
+            payments.create(amount=count)
+            tasks.echo.enqueue(number)
+    assert run() == list(range(100))
 
 
-def test_default_is_that_of_the_framework(tasks, queues):
-    backend = {name: it for name, it in settings.TASKS["default"].items() if name != "ENQUEUE_ON_COMMIT"}
-    with override_settings(TASKS={"default": backend}), rolled_back("default"):
+def test_id_lasts_as_long_as_its_job(app, note, monkeypatch):
+    other = app.task(lambda: None, name="other")
+    with transaction.atomic():
+        kept, removed = note.enqueue(1), other.enqueue()
+    table = outbox("models").SentJob.objects.filter(id__in=[kept.id, removed.id])
+    until(lambda: table.count() == 2)
+    app.client.delete_topic("other")
+
+    table.update(checked_ms=0)
+    sender = outbox("sender").Sender("default")
+    assert (sender.forget_ended(), sender.forget_ended(), table.get().id) == (True, False, kept.id)
+
+
+def test_web_process_and_worker_send_what_is_left(tasks, queues, run, worker, monkeypatch):
+    def leave(value):
+        with monkeypatch.context() as patch:
+            patch.setattr(outbox("background"), "_start", lambda alias: None)
+            with transaction.atomic("postgres"):
+                return tasks.echo.enqueue(value)
+
+    leave(1)
+    request_started.send(None)
+    assert run() == [1]
+
+    outbox("background").stop()
+    result = leave(2)
+    worker()
+    until(lambda: result.refresh() or result.is_finished)
+    assert result.return_value == 2
+
+
+COMMAND = """
+import django, os, sys
+django.setup()
+from django.db import connections, transaction
+from django_project.tasks import echo
+
+def commit(value):
+    with transaction.atomic("postgres"):
+        return echo.enqueue(value)
+
+echo.get_backend().job(commit(1).id)
+connections.close_all()
+if not os.fork():
+    commit(2)
+    sys.exit()
+os.wait()
+"""
+
+
+def test_forked_command_sends_its_jobs_before_it_exits(queues, unsent):
+    subprocess.run([sys.executable, "-W", "ignore", "-c", COMMAND], cwd=Path(__file__).parent, check=True)
+    assert ([it.json()["args"] for it in queues.client.peek("django.mail")], unsent()) == ([[1], [2]], [])
+
+
+def test_drain_runs_the_jobs_of_jobs_in_the_transaction_of_a_test(tasks, queues, unsent):
+    with rolled_back():
+        result = tasks.echo_in_atomic.enqueue(1)
+        assert (queues.drain(), tasks.calls, status(tasks.echo_in_atomic.get_result(result.id))) == (
+            2,
+            [1],
+            "SUCCESSFUL",
+        )
+    assert (unsent(), queues.drain()) == ([], 0)
+
+
+def test_task_of_an_old_backport_can_stay_out_of_the_transaction(tasks, run):
+    if "enqueue_on_commit" not in tasks.FEATURES:
+        pytest.skip("only django-tasks before 0.10 has the option")
+    with rolled_back():
         tasks.urgent.enqueue()
-        if waits := "enqueue_on_commit" in tasks.FEATURES:
-            tasks.at_once.enqueue()
-    queues.drain()
-    assert tasks.calls == ["at_once" if waits else "urgent"]
+        tasks.at_once.enqueue()
+    assert run() == ["at_once"]
+
+
+@pytest.mark.parametrize("options", [[], ["--parallel", "2"]])
+def test_runner_gives_each_test_an_empty_broker(mortarmq_client, tmp_path, options):
+    command = [sys.executable, "-m", "django", "test", "django_project.cases", *options]
+    command += ["--testrunner", "mortarmq.django.testing.Runner"]
+    variables = {name: value for name, value in os.environ.items() if name != "MORTARMQ_TEST_BROKERS"}
+    variables["TMPDIR"] = str(tmp_path)
+    done = subprocess.run(command, cwd=Path(__file__).parent, env=variables, capture_output=True, text=True)
+
+    assert (done.returncode, "Ran 6 tests" in done.stderr) == (0, True), done.stderr
+    assert (mortarmq_client.list_topics(), list(tmp_path.glob("mortarmq-*"))) == ([], [])

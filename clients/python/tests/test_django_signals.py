@@ -83,7 +83,7 @@ def test_excused_timeout_of_the_last_attempt_is_no_failure(tasks, configure, sig
 
 
 def test_job_that_middleware_rejects(tasks, configure, finished):
-    queues = configure(topic_prefix="guarded.", on_commit=True)
+    queues = configure(topic_prefix="guarded.")
 
     @queues.middleware
     def guard(job):
@@ -157,9 +157,8 @@ def test_worker_takes_no_more_jobs_while_its_receivers_are_busy(tasks, queues, r
     assert len(set(entered)) == len(entered) == 20
 
 
-@pytest.mark.parametrize("on_commit", [False, True])
-def test_steps_start_django_tasks_and_a_suspension_is_no_end(tasks, configure, finished, on_commit):
-    queues = configure(on_commit=on_commit)
+def test_steps_start_django_tasks_and_a_suspension_is_no_end(tasks, configure, finished):
+    queues = configure()
     parent = tasks.divide_all.enqueue([2, 4])
     later = tasks.echo_later.enqueue("later")
     queues.drain(raise_errors=True)

@@ -42,6 +42,7 @@ def refuse_inside_test() -> None:
         raise RuntimeError(
             "a test is running without a test broker, so this app would use its real one; add the fixture "
             "`mortarmq_broker`, or run the test inside `with mortarmq.testing.Broker():`. "
+            'For `manage.py test`, set `TEST_RUNNER = "mortarmq.django.testing.Runner"`. '
             f"To use the real broker, set {_OPT_OUT}=1"
         )
 

@@ -8,11 +8,24 @@ from pathlib import Path
 
 import django
 import pytest
+from django.apps import apps
 from django.conf import settings
+from django.core.management import call_command
 from django.db import connections
 from django.test import override_settings
 
-__all__ = ["configure", "database", "framework", "payments", "project", "queues", "signals", "tasks", "worker"]
+__all__ = [
+    "configure",
+    "database",
+    "framework",
+    "payments",
+    "project",
+    "queues",
+    "signals",
+    "tasks",
+    "unsent",
+    "worker",
+]
 
 _OLD_STATUSES = {"NEW": "READY", "SUCCEEDED": "SUCCESSFUL"}
 
@@ -50,8 +63,23 @@ def project(tmp_path_factory):
         # Django sets the time zone of the process, which later tests would inherit.
         patch.setenv("TZ", "UTC")
         django.setup()
+        apps.models_ready = True
+        for alias in connections:
+            call_command("migrate", "mortarmq", database=alias, verbosity=0)
         yield
         connections.close_all()
+        # The tests of other modules are those of programs without Django.
+        apps.models_ready = False
+
+
+@pytest.fixture(autouse=True)
+def unsent(mortarmq_broker):
+    """Returns the rows that wait in all databases. No row or sender outlasts the broker of its test."""
+    models = import_module("mortarmq.django._outbox.models")
+    yield lambda: [row for alias in connections for row in models.UnsentJob.objects.using(alias).order_by("position")]
+    for alias in connections:
+        models.UnsentJob.objects.using(alias).delete()
+    import_module("mortarmq.django._outbox.background").stop()
 
 
 @pytest.fixture

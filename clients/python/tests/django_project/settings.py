@@ -3,7 +3,7 @@ import os
 import django
 
 USES_BACKPORT = django.VERSION < (6,) or "USES_BACKPORT" in os.environ
-INSTALLED_APPS = ["django_project", *(["django_tasks"] if USES_BACKPORT else [])]
+INSTALLED_APPS = ["django_project", "mortarmq.django", *(["django_tasks"] if USES_BACKPORT else [])]
 DEFAULT_AUTO_FIELD = "django.db.models.AutoField"
 USE_TZ = True
 DATABASES = {
@@ -14,8 +14,6 @@ TASKS = {
     "default": {
         "BACKEND": "mortarmq.django.tasks.Backend",
         "QUEUES": ["default", "mail"],
-        # Before 0.10, django-tasks waits for the commit unless this is false. Later releases ignore it.
-        "ENQUEUE_ON_COMMIT": False,
         "OPTIONS": {"max_attempts": 2},
     }
 }

@@ -163,6 +163,12 @@ def fail_once_in_each_step():
 
 
 @task
+def echo_in_atomic(value):
+    with transaction.atomic():
+        echo.enqueue(value)
+
+
+@task
 def step_in_atomic():
     step.run("outside", transaction.atomic(calls.append), "outside")
     with transaction.atomic():

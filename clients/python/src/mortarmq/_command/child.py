@@ -18,7 +18,7 @@ from .._consumer.signals import STOP_SIGNALS, reset_in_children
 from ..client import Client
 from ..errors import MortarMQError
 from ..message import log
-from ..tasks import App, TaskWorker
+from ..tasks import App, TaskWorker, _django
 from ..tasks._declaration import Declaration, declaration_of
 from ..tasks._definition import Definition
 from ..tasks._failure import summarize
@@ -92,6 +92,7 @@ def _serve(app: App, tasks: Sequence[Definition], channel: Channel, orders: Orde
 
     client._nodes.has_connected = True
     runner.hooks.start()
+    _django.start_senders()
     hello = _hello(
         client,
         runner.served,

@@ -50,14 +50,14 @@ def encode_row(
     check_str("topic", topic)
     if not TOPIC_NAME.fullmatch(topic):
         raise ValueError(f"{topic!r} is not the name of a topic")
-    if key is not None and len(_encode_text("key", key)) > _KEY_BYTES_MAX:
-        raise ValueError(f"key must have at most {_KEY_BYTES_MAX} bytes")
+    if key is not None:
+        _encode_text("key", key)
     if priority is not None and (
         isinstance(priority, bool) or not isinstance(priority, int) or not 0 <= priority < 256
     ):
         raise ValueError(f"priority must be an integer from 0 to 255, not {priority!r}")
 
-    fields: dict[str, Any] = encode_batch([Outgoing(value, headers=headers, delay=delay)])[0]
+    fields: dict[str, Any] = encode_batch([Outgoing(value, key=key, headers=headers, delay=delay)])[0]
     if add_span_context:
         fields = add_span_context(fields)
     for name, text in fields.get("headers", {}).items():
@@ -65,13 +65,10 @@ def encode_row(
         _encode_text(f"the header {name!r}", text)
         if name == "message-id" and (parent := handled.get()) and parent.headers.get(name) == text:
             raise ValueError("omit the handled message's header message-id, or the new message would pass for a repeat")
-    if not 0 <= fields.get("delay_ms", 0) <= _DELAY_MAX_MS:
-        raise ValueError(f"delay must be from 0 seconds to 100 years, not {delay}")
 
     payload = fields["payload"]
     data = a2b_base64(payload) if "payload_encoding" in fields else encode_json(payload).encode()
-    if not 1 <= len(data) <= _VALUE_BYTES_MAX:
-        raise ValueError(f"the value must have 1 to {_VALUE_BYTES_MAX} bytes, not {len(data)}")
+    check_limits(fields, len(data))
 
     message_id = str(uuid.uuid4())
     parameters = {
@@ -84,6 +81,19 @@ def encode_row(
         "delay_ms": fields.get("delay_ms"),
     }
     return Row(quote_table(table), message_id, parameters)
+
+
+def check_limits(fields: Mapping[str, Any], size: int) -> None:
+    """Takes an encoded message and the size of its value, and raises if no broker would accept it."""
+    key = fields.get("key", "")
+    if len(a2b_base64(key) if "key_encoding" in fields else key) > _KEY_BYTES_MAX:
+        raise ValueError(f"key must have at most {_KEY_BYTES_MAX} bytes")
+    if "idempotency_key" in fields and not 1 <= len(fields["idempotency_key"].encode()) <= _KEY_BYTES_MAX:
+        raise ValueError(f"idempotency_key must have 1 to {_KEY_BYTES_MAX} bytes")
+    if not 0 <= (delay_ms := fields.get("delay_ms", 0)) <= _DELAY_MAX_MS:
+        raise ValueError(f"delay must be from 0 seconds to 100 years, not {delay_ms / 1000:.13g}")
+    if not 1 <= size <= _VALUE_BYTES_MAX:
+        raise ValueError(f"the value must have 1 to {_VALUE_BYTES_MAX} bytes, not {size}")
 
 
 def quote_table(table: str) -> str:

@@ -297,6 +297,11 @@ def idempotency_header(identity: str) -> dict[str, str]:
     return {"Idempotency-Key": quote(identity, safe=_UNESCAPED)}
 
 
+def key_in_batch(identity: str, index: int) -> str:
+    """The idempotency key that the broker derives for a message from that of its batch."""
+    return f"{idempotency_header(identity)['Idempotency-Key']}\n{index}"
+
+
 def store_once(request: Request, identity: str) -> Operation[Any]:
     """Sends a publish. If its outcome is unknown, the error names its idempotency key."""
     try:

@@ -1,14 +1,12 @@
-"""The ids of results whose jobs reach the broker only after `enqueue` has returned.
+"""Finds the jobs of the result ids that 0.5.0 has returned inside transactions.
 
-The broker chooses the id of a job, which is too late for a caller that stores it in the transaction. Such a result gets
-a UUID of version 7, which its message has in a header. The UUID says where to look: it has the time of the enqueue, the
-partition, and a checksum of the topic's name.
+Such an id is a UUID of version 7, which its message has in a header. The UUID says where to look: it has the time of
+the enqueue, the partition, and a checksum of the topic's name.
 """
 
 import bisect
 import functools
 import itertools
-import secrets
 import zlib
 from collections.abc import Callable, Iterator
 from typing import NamedTuple
@@ -20,6 +18,7 @@ from ..client import Client
 from ..message import Message, decode
 
 HEADER = "django-result-id"
+"""Has the id that `enqueue` has returned, if that is not the broker's."""
 
 _PAGE = 500
 _DISTANCE_MAX = 50_000
@@ -35,13 +34,8 @@ _Read = Callable[[int, int], list[_Entry]]
 """Returns up to a number of entries, from a sequence on. It returns none only at the end of the partition."""
 
 
-def new_id(topic: str, partition: int, time_ms: int) -> str:
-    digits = f"{time_ms:012x}7{partition:03x}8{_checksum(topic):03x}{secrets.token_hex(6)}"
-    return str(UUID(digits))
-
-
 def belongs_to(result_id: str, topic: str) -> bool:
-    """Whether `new_id` can have returned it for this topic. The id of a job has another version."""
+    """Whether it is such an id, for this topic. Every other id has another version."""
     try:
         parsed = UUID(result_id)
     except ValueError:

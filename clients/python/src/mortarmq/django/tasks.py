@@ -1,6 +1,7 @@
 """A backend for Django's tasks framework.
 
-    TASKS = {"default": {"BACKEND": "mortarmq.django.tasks.Backend", "OPTIONS": {"on_commit": True}}}
+    INSTALLED_APPS += ["mortarmq.django"]
+    TASKS = {"default": {"BACKEND": "mortarmq.django.tasks.Backend"}}
 
 `python -m mortarmq worker mortarmq.django.tasks:app` runs the jobs. Each of Django's queues is one topic, because its
 priorities order the jobs of different tasks.
@@ -8,30 +9,38 @@ priorities order the jobs of different tasks.
 
 from __future__ import annotations
 
-import functools
+import json
 import time
 from collections.abc import Mapping
 from contextlib import suppress
-from datetime import datetime
+from datetime import datetime, timedelta
 from typing import Any, ParamSpec, TypeVar
 
 import django
 from django.apps import apps
+from django.core import checks
 from django.core.exceptions import ImproperlyConfigured
-from django.db import DEFAULT_DB_ALIAS, connections
+from django.db import connections
 
 from .. import views
-from .._database.outbox import DEFAULT_TABLE, Row, encode_row
 from .._operations.jobs import ENDED
 from .._retry import encode_json
 from ..client import Client
 from ..errors import InvalidRequestError, NotFoundError
-from ..message import Message
-from ..tasks import App, Job, Task, current_job
+from ..message import Message, Outgoing
+from ..tasks import App, Job, Task, _django, current_job
 from ..tasks.task import Enqueuer
-from . import _attempts, _declared, _held, _result_ids, _results
-from ._framework import MAX_PRIORITY, MIN_PRIORITY, BaseTaskBackend, ResultDoesNotExist, base, signals, task_backends
-from ._outbox import Outbox
+from . import _attempts, _declared, _result_ids, _results, _transactions
+from ._framework import (
+    FAILED,
+    MAX_PRIORITY,
+    MIN_PRIORITY,
+    BaseTaskBackend,
+    ResultDoesNotExist,
+    base,
+    signals,
+    task_backends,
+)
 
 P = ParamSpec("P")
 R = TypeVar("R")
@@ -48,7 +57,9 @@ _TASK_OPTIONS = (
     "lease",
 )
 _KEY_OPTIONS = ("fair", "max_leases_per_key", "key_interval", "unique", "debounce")
-_OPTIONS = (*_CLIENT_OPTIONS, *_TASK_OPTIONS, "topic_prefix", "imports", "on_commit", "outbox", "outbox_table")
+_OPTIONS = (*_CLIENT_OPTIONS, *_TASK_OPTIONS, "topic_prefix", "imports", "database")
+_DATABASE_OPTION = '`"database": {!r}` in the OPTIONS of TASKS'
+_REMOVED_OPTIONS = ("on_commit", "outbox", "outbox_table")
 
 _Queue = Task[[str, list[Any], dict[str, Any]], object]
 _shared: dict[str, tuple[App, dict[str, _Queue]]] = {}
@@ -91,14 +102,16 @@ class Backend(BaseTaskBackend):
         if keyed := self.options.keys() & _KEY_OPTIONS:
             problem = f"TASKS cannot have {min(keyed)!r}: Django's tasks share their queue, and their jobs have no key"
             raise ImproperlyConfigured(f"{problem}; declare such a task with mortarmq.tasks")
+        if removed := self.options.keys() & _REMOVED_OPTIONS:
+            raise ImproperlyConfigured(_describe_removed(min(removed), self.options))
         if unknown := self.options.keys() - _OPTIONS:
             raise ImproperlyConfigured(f"TASKS has the unknown option {min(unknown)!r}; use {', '.join(_OPTIONS)}")
         if not self.queues:
             raise ImproperlyConfigured("QUEUES in TASKS must list the queues, so that a worker can serve each")
 
-        # Before 0.10, django-tasks has a setting of its own for this, which is true by default.
-        self._on_commit = self._database_option("on_commit", getattr(self, "enqueue_on_commit", False))
-        self._outbox = self._create_outbox()
+        self._database = self.options.get("database")
+        if self._database is not None and (not isinstance(self._database, str) or self._database not in connections):
+            raise ImproperlyConfigured(f"database in TASKS must be the alias of a database, not {self._database!r}")
 
         configuration = repr((alias, sorted(self.queues), self.options))
         self._app, self._queues = _shared.get(configuration) or _shared.setdefault(configuration, self._create_app())
@@ -109,93 +122,86 @@ class Backend(BaseTaskBackend):
         super().validate_task(task)
         _declared.declare(task)
 
+    def check(self, **kwargs: Any) -> list[checks.CheckMessage]:
+        messages = list(super().check(**kwargs))
+        if not _transactions.is_installed():
+            problem = f"The backend {self.alias!r} of TASKS cannot enqueue inside a transaction without its table."
+            messages.append(checks.Warning(problem, f"To create it, {_transactions.INSTALL}.", id="mortarmq.W001"))
+        return messages
+
     def enqueue(self, task: base.Task[P, R], args: list[Any], kwargs: dict[str, Any]) -> base.TaskResult[P, R]:
         self.validate_task(task)
-        message = self._message_of(task, args, kwargs)
+        call = _call_of(task, args, kwargs)
+        message = self._message_of(task, call)
+        queue = self._queues[task.queue_name]
 
-        # Before 0.10, django-tasks lets a task overrule its backend.
-        preference = getattr(task, "enqueue_on_commit", None)
-        outbox = None if preference is False else self._outbox
-        awaited = _held.open_transactions(preference is not False and (self._on_commit or bool(preference)))
-        if not outbox and not awaited:
-            message.id = self._publish(task, message).id
-            result = _results.new_result(task, self.alias, message)
-            signals.task_enqueued.send(type(self), task_result=result)
-            return result
-
-        message.id = _result_ids.new_id(message.topic, message.priority, int(message.headers[_results.ENQUEUED_AT]))
-        message.headers[_result_ids.HEADER] = message.id
-        result = _results.new_result(task, self.alias, message)
-        send = functools.partial(self._send, result, message, outbox)
-        if outbox and awaited in ([], [outbox.alias]):
-            send()
+        # Before 0.10, django-tasks lets a task stay out of transactions.
+        joins = getattr(task, "enqueue_on_commit", None) is not False
+        if joins and (connection := _transactions.choose(self._database, _DATABASE_OPTION)):
+            rows = _django.rows()
+            message.id = message.headers[_result_ids.HEADER] = rows.new_id(connection.alias)
+            outgoing = Outgoing(call, **_options_of(task, message))
+            rows.insert(connection, queue._registry, queue._definition, [message.id], [outgoing])
         else:
-            # A job that no broker would accept must fail now, while its transaction can still roll back.
-            _to_row(task, message)
-            _held.hold(message, awaited, send)
+            enqueuer = Enqueuer[..., object](queue._registry, queue._definition, _options_of(task, message))
+            message.id = self._app.client._run(enqueuer._enqueue(call)).id
+
+        result = _results.new_result(task, self.alias, message)
+        signals.task_enqueued.send(type(self), task_result=result)
         return result
 
     def get_result(self, result_id: str) -> base.TaskResult[..., Any]:
         """Needs the `consume` grant, because a result includes the task's name and arguments."""
         result_id = str(result_id)
-        if unsent := self._find_unsent(result_id):
-            return self._result_of(unsent.topic, unsent)
-
         try:
-            job = self.job(result_id).status()
+            found = _django.rows().find(result_id) if _django.is_row_id(result_id) else self.job(result_id).id
+            job = self._app.job(found).status() if isinstance(found, str) else None
         except (NotFoundError, InvalidRequestError, ValueError) as error:
             raise ResultDoesNotExist(result_id) from error
-        if not (result := self._stored_result(job)):
+
+        if not (result := self._stored_result(job) if job else self._unsent_result(found)):
             raise ResultDoesNotExist(result_id)
         _results.update(result, id=result_id)
         return result
 
     def job(self, result_id: str) -> Job[Any]:
-        """The job of a result, which you can wait for, cancel or retry. It waits up to 10 s for the outbox's relay.
+        """The job of a result, which you can wait for, cancel or retry. It waits up to 10 s until the job is sent.
 
         Raises:
-            TaskResultDoesNotExist: The broker does not have the job, or not yet.
+            TaskResultDoesNotExist: There is no such job.
+            TransactionManagementError: The job belongs to the caller's open transaction.
         """
-        if not (topics := self._topics_of(result_id)):
-            return self._app.job(result_id)
+        if _django.is_row_id(result_id):
+            try:
+                return self._app.job(_django.resolve(result_id))
+            except NotFoundError as error:
+                raise ResultDoesNotExist(result_id) from error
 
-        if self._outbox:
-            self._outbox.wait_for_relay(result_id)
+        if not (topics := [topic for topic in self._queue_names if _result_ids.belongs_to(result_id, topic)]):
+            return self._app.job(result_id)
         for topic in topics:
             with suppress(LookupError, NotFoundError, InvalidRequestError):
                 return self._app.job(_result_ids.find_job_id(self._app.client, topic, result_id))
-        if self._find_unsent(result_id):
-            raise ResultDoesNotExist(f"{result_id} has no job yet: it waits for a commit or in the outbox")
         raise ResultDoesNotExist(result_id)
 
     def save_metadata(self, result_id: str, metadata: dict[str, Any]) -> None:
         """Only django-tasks 0.11 has metadata."""
         raise NotImplementedError("this backend does not store metadata; return it from the task")
 
-    def _database_option(self, name: str, default: bool) -> bool | str:
-        value = self.options.get(name, default)
-        if isinstance(value, bool) or (isinstance(value, str) and value in connections):
-            return value
-        raise ImproperlyConfigured(f"{name} in TASKS must be True, False or the alias of a database, not {value!r}")
-
-    def _create_outbox(self) -> Outbox | None:
-        if alias := self._database_option("outbox", False):
-            return Outbox(DEFAULT_DB_ALIAS if alias is True else alias, self.options.get("outbox_table", DEFAULT_TABLE))
-        if "outbox_table" in self.options:
-            raise ImproperlyConfigured("outbox_table in TASKS needs the option outbox")
-        return None
-
     def _create_app(self) -> tuple[App, dict[str, _Queue]]:
         connection = {name: value for name, value in self.options.items() if name in _CLIENT_OPTIONS}
         settings = {name: value for name, value in self.options.items() if name in _TASK_OPTIONS}
         settings["max_priority"] = MAX_PRIORITY - MIN_PRIORITY
 
-        app = App(Client(**connection) if connection else None)
+        app = App(Client(**connection) if connection else None, name=None)
+        app._registry.backend = self.alias
         return app, {queue: self._add_queue(app, queue, settings) for queue in sorted(self.queues)}
 
     def _add_queue(self, app: App, queue: str, settings: dict[str, Any]) -> _Queue:
         def run(task: str, args: list[Any], kwargs: dict[str, Any]) -> object:
             job = current_job()
+            if job.id and _django.is_row_id(result_id := job.headers.get(_result_ids.HEADER, "")):
+                _django.rows().remember(result_id, job.id)
             return _attempts.run(type(self), app.client, self._result_of(job.topic, job))
 
         task = app.task(run, name=self.options.get("topic_prefix", "django.") + queue, **settings)
@@ -229,8 +235,19 @@ class Backend(BaseTaskBackend):
         _results.add_status(result, message, job, trace)
         return result
 
-    def _message_of(self, task: base.Task[..., Any], args: list[Any], kwargs: dict[str, Any]) -> Message:
-        call = _call_of(task, args, kwargs)
+    def _unsent_result(self, row: Any) -> base.TaskResult[..., Any] | None:
+        if row.topic not in self._queue_names:
+            return None
+
+        fields = json.loads(row.message)
+        value = encode_json(fields["payload"]).encode()
+        result = self._result_of(row.topic, Message(value, headers=fields["headers"], priority=fields["priority"]))
+        if row.error:
+            _results.update(result, status=FAILED)
+            _results.set_error(result, f"InvalidRequestError: {row.error}")
+        return result
+
+    def _message_of(self, task: base.Task[..., Any], call: Mapping[str, object]) -> Message:
         headers = {_results.ENQUEUED_AT: str(int(time.time() * 1000))}
         if task.run_after:
             headers[_results.RUN_AFTER] = task.run_after.isoformat()
@@ -238,34 +255,10 @@ class Backend(BaseTaskBackend):
         topic, priority = self._queues[task.queue_name].name, int(task.priority) - MIN_PRIORITY
         return Message(encode_json(call).encode(), topic=topic, headers=headers, priority=priority)
 
-    def _publish(self, task: base.Task[..., Any], message: Message) -> Job[object]:
-        queue = self._queues[task.queue_name]
-        enqueuer = Enqueuer[..., object](queue._registry, queue._definition, _options_of(task, message))
-        return enqueuer.enqueue(**message.json())
-
     def _enqueuer(self, task: base.Task[..., Any]) -> Enqueuer[..., object]:
         """For `step.start` and `step.map`."""
         self.validate_task(task)
-        return _ChildEnqueuer(self._queues[task.queue_name], task, _options_of(task, self._message_of(task, [], {})))
-
-    def _send(self, result: base.TaskResult[..., Any], message: Message, outbox: Outbox | None) -> None:
-        # A receiver that fails must not make Django skip the other callbacks of the commit.
-        announce = functools.partial(signals.task_enqueued.send_robust, type(self), task_result=result)
-        if outbox:
-            outbox.insert(result.id, _to_row(result.task, message), on_commit=announce)
-        else:
-            self._publish(result.task, message)
-            announce()
-
-    def _topics_of(self, result_id: str) -> list[str]:
-        """Is empty for an id that the broker has chosen."""
-        return [topic for topic in self._queue_names if _result_ids.belongs_to(result_id, topic)]
-
-    def _find_unsent(self, result_id: str) -> Message | None:
-        if not (topics := self._topics_of(result_id)):
-            return None
-        message = _held.find(result_id) or (self._outbox.find(result_id) if self._outbox else None)
-        return message if message and message.topic in topics else None
+        return _ChildEnqueuer(self._queues[task.queue_name], task, _options_of(task, self._message_of(task, {})))
 
     def _result_of(self, topic: str, message: Message) -> base.TaskResult[..., Any]:
         path = message.json()["task"]
@@ -286,7 +279,7 @@ class Backend(BaseTaskBackend):
 
 
 class _ChildEnqueuer(Enqueuer[..., object]):
-    """Enqueues at once, whatever `on_commit` and `outbox` say, because the parent must save the ids of its children."""
+    """Enqueues at once, and not as a row, because the parent must save the ids of its children."""
 
     def __init__(self, queue: _Queue, task: base.Task[..., Any], options: Mapping[str, Any]) -> None:
         super().__init__(queue._registry, queue._definition, options)
@@ -307,10 +300,15 @@ def _options_of(task: base.Task[..., Any], message: Message) -> dict[str, Any]:
     return {"headers": message.headers, "priority": message.priority, "delay": _delay_of(task)}
 
 
-def _delay_of(task: base.Task[..., Any]) -> float | None:
+def _delay_of(task: base.Task[..., Any]) -> timedelta | None:
     """Without `USE_TZ`, a naive time is local."""
-    return max(task.run_after.timestamp() - time.time(), 0) if task.run_after else None
+    return timedelta(seconds=max(task.run_after.timestamp() - time.time(), 0)) if task.run_after else None
 
 
-def _to_row(task: base.Task[..., Any], message: Message) -> Row:
-    return encode_row(message.topic, message.value, **_options_of(task, message))
+def _describe_removed(name: str, options: Mapping[str, Any]) -> str:
+    steps = f"remove it, {_transactions.INSTALL}"
+    if isinstance(alias := options.get("outbox") or options.get("on_commit"), str):
+        steps += f" for each database. To keep the choice of one, set {_DATABASE_OPTION.format(alias)}"
+    if options.get("outbox"):
+        steps += ". Keep the relay running until `mortarmq outbox status` shows no rows"
+    return f"TASKS no longer has the option {name!r}, because a job always commits with its transaction; {steps}"

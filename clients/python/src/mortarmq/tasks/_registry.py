@@ -3,6 +3,7 @@
 import os
 import threading
 from collections.abc import Callable
+from weakref import WeakValueDictionary
 
 from .. import _test_brokers
 from ..client import AsyncClient, Client
@@ -13,11 +14,14 @@ from ._successors import Successors
 from .middleware import Middleware
 
 _VARIABLES = ("MORTARMQ_URL", "MORTARMQ_TOKEN", "MORTARMQ_TLS_CA")
+_registries: WeakValueDictionary[object, "Registry"] = WeakValueDictionary()
 
 
 class Registry:
     def __init__(self, client: Client | None, name: str | None) -> None:
         self.name = name
+        self.backend = ""
+        """The alias in Django's `TASKS`, if this is the app of a backend."""
         self.definitions: dict[str, Definition] = {}
         self.middleware: list[Middleware] = []
         """The outermost is first."""
@@ -38,6 +42,13 @@ class Registry:
         self._last_used: Client | None = None
         # An `AsyncClient` serves one event loop at a time, and each thread may run its own.
         self._thread = threading.local()
+        _registries[object()] = self
+
+    @staticmethod
+    def all() -> list["Registry"]:
+        """Those of this process, the newest last."""
+        # Other threads change the dictionary, and `valuerefs` copies it in one step.
+        return [registry for reference in _registries.valuerefs() if (registry := reference())]
 
     @property
     def client(self) -> Client:

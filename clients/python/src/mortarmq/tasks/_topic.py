@@ -1,6 +1,8 @@
 """Creates the topic of a task, and checks that an existing one suits it."""
 
+from collections.abc import Callable
 from contextlib import suppress
+from typing import TypeVar
 
 from .. import _operations as operations
 from .. import views
@@ -9,6 +11,8 @@ from .._operations.settings import check_existing
 from ..errors import ForbiddenError, InvalidRequestError, NotFoundError
 from ..message import log
 from ._definition import GROUP, Definition
+
+T = TypeVar("T")
 
 _PRESET: views.Preset = "jobs"
 
@@ -39,6 +43,16 @@ def prepare_for_jobs(task: Definition, priority: int) -> Operation[None]:
     """Comes before jobs are stored. It sends requests only for the first job that needs them."""
     if task.topic_max_priority is None or priority > task.topic_max_priority:
         yield from ensure_topic(task, priority)
+
+
+def store(task: Definition, priority: int, publish: Callable[[], Operation[T]]) -> Operation[T]:
+    """Also creates the topic again if it has been deleted since this process saw it."""
+    yield from prepare_for_jobs(task, priority)
+    try:
+        return (yield from publish())
+    except NotFoundError:
+        yield from ensure_topic(task, priority)
+        return (yield from publish())
 
 
 def prepare_for_worker(task: Definition) -> Operation[None]:

@@ -37,7 +37,7 @@ class _UnreachableTimeoutError(UnreachableError, TimeoutError):
     """The timeout has ended in an outage. A caller may handle it as either."""
 
 
-class _UnavailableTimeoutError(UnavailableError, TimeoutError):
+class UnavailableTimeoutError(UnavailableError, TimeoutError):
     """The timeout has ended while the broker could not serve the job."""
 
 
@@ -72,7 +72,7 @@ class Wait:
             return _outcome(query)
 
         problem = query.outage.args[0] if query.outage else "the broker has not responded"
-        kind = _UnavailableTimeoutError if isinstance(query.outage, UnavailableError) else _UnreachableTimeoutError
+        kind = UnavailableTimeoutError if isinstance(query.outage, UnavailableError) else _UnreachableTimeoutError
         raise kind(f"the state of the job {job_id} is unknown: {problem}") from query.outage
 
     def reclaim_slot(self) -> Steps[None]:

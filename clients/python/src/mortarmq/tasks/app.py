@@ -6,6 +6,7 @@ from typing import Any, ParamSpec, Protocol, TypeVar, Unpack, overload
 
 from ..client import Client
 from ..message import check_str
+from . import _django
 from ._checks import check_dead_handler, check_hook
 from ._definition import Definition, TaskOptions
 from ._drain import drain, drain_async
@@ -179,11 +180,13 @@ class App:
         Raises:
             RuntimeError: A job keeps failing or postponing itself, or delayed jobs keep coming.
         """
-        return drain(self._registry, skip_delays=skip_delays, raise_errors=raise_errors)
+        return _django.drain(lambda: drain(self._registry, skip_delays=skip_delays, raise_errors=raise_errors))
 
     async def adrain(self, *, skip_delays: bool = False, raise_errors: bool = True) -> int:
         """As `drain`, but `async` functions run on the caller's event loop, and blocking ones on a thread."""
-        return await drain_async(self._registry, skip_delays=skip_delays, raise_errors=raise_errors)
+        return await _django.adrain(
+            lambda: drain_async(self._registry, skip_delays=skip_delays, raise_errors=raise_errors)
+        )
 
     def close(self) -> None:
         """Closes the connections of the blocking calls. The app stays usable."""

@@ -1,6 +1,7 @@
 """The handle of an enqueued job, and the errors of its result."""
 
 import math
+import time
 from typing import Any, Generic, NamedTuple, TypeVar, cast
 
 from .. import views
@@ -8,6 +9,7 @@ from .._durations import Duration, seconds
 from .._operations import Operation
 from .._operations.jobs import ENDED
 from ..errors import ForbiddenError
+from . import _django
 from ._definition import GROUP
 from ._registry import Registry
 from ._status import read_progress
@@ -54,6 +56,8 @@ class Job(Generic[R]):
         self.id = job_id
         """Store this, and pass it to `App.job` in any process."""
         self._registry = registry
+        self._broker_id = None if _django.is_row_id(job_id) else job_id
+        """A job from a transaction of Django has an id of its own, because the broker chooses one only later."""
 
     def __repr__(self) -> str:
         return f"Job({self.id!r})"
@@ -66,7 +70,7 @@ class Job(Generic[R]):
 
     def status(self) -> views.Job:
         """Its state, due time, attempts and last error."""
-        return self._registry.client.job(self.id, group=GROUP)
+        return self._registry.client.job(self._id(), group=GROUP)
 
     def result(self, timeout: Duration | None = None) -> R:
         """Waits until the job has ended, through retries and outages, and returns what its function returned.
@@ -81,11 +85,15 @@ class Job(Generic[R]):
             JobFailedError: The job is dead, canceled or dropped.
             ResultUnavailableError: The result could not be stored, or is no longer retained.
         """
-        return run(self._result(timeout))
+        deadline = time.monotonic() + (limit := _limit(timeout))
+        if self._broker_id is None:
+            self._id(limit)
+            limit = max(deadline - time.monotonic(), 0)
+        return run(self._result(limit))
 
     def progress(self) -> Progress:
         """The job's `step.progress`, and the state of its `step.wait`. Counting needs a grant on the jobs' topics."""
-        return self._registry.client._run(self._progress())
+        return self._registry.client._run(self._progress(self._id()))
 
     def cancel(self, *, running: bool = False, children: bool | None = None) -> views.Job:
         """Keeps a waiting job from running.
@@ -99,11 +107,11 @@ class Job(Generic[R]):
         Raises:
             JobConflictError: It has ended otherwise, or it is running and `running` is false.
         """
-        return self._registry.client.cancel(self.id, group=GROUP, running=running, children=children)
+        return self._registry.client.cancel(self._id(), group=GROUP, running=running, children=children)
 
     def run_now(self) -> views.Job:
         """Ends its delay or backoff. Raises `JobConflictError` if it is running or has ended."""
-        return self._registry.client.run_now(self.id, group=GROUP)
+        return self._registry.client.run_now(self._id(), group=GROUP)
 
     def retry(self, *, from_step: str | None = None) -> views.Job:
         """Runs a dead job again, under the same id. Raises `JobConflictError` if it is not dead.
@@ -111,44 +119,63 @@ class Job(Generic[R]):
         Args:
             from_step: Discards this step and all that were saved after it, so that they run again.
         """
-        return self._registry.client.retry(self.id, group=GROUP, from_step=from_step)
+        return self._registry.client.retry(self._id(), group=GROUP, from_step=from_step)
 
     async def astatus(self) -> views.Job:
-        return await self._registry.async_client.job(self.id, group=GROUP)
+        return await self._registry.async_client.job(await self._aid(), group=GROUP)
 
     async def aresult(self, timeout: Duration | None = None) -> R:
-        return await run_async(self._result(timeout))
+        deadline = time.monotonic() + (limit := _limit(timeout))
+        if self._broker_id is None:
+            await self._aid(limit)
+            limit = max(deadline - time.monotonic(), 0)
+        return await run_async(self._result(limit))
 
     async def aprogress(self) -> Progress:
-        return await self._registry.async_client._run(self._progress())
+        return await self._registry.async_client._run(self._progress(await self._aid()))
 
     async def acancel(self, *, running: bool = False, children: bool | None = None) -> views.Job:
-        return await self._registry.async_client.cancel(self.id, group=GROUP, running=running, children=children)
+        return await self._registry.async_client.cancel(
+            await self._aid(), group=GROUP, running=running, children=children
+        )
 
     async def arun_now(self) -> views.Job:
-        return await self._registry.async_client.run_now(self.id, group=GROUP)
+        return await self._registry.async_client.run_now(await self._aid(), group=GROUP)
 
     async def aretry(self, *, from_step: str | None = None) -> views.Job:
-        return await self._registry.async_client.retry(self.id, group=GROUP, from_step=from_step)
+        return await self._registry.async_client.retry(await self._aid(), group=GROUP, from_step=from_step)
 
-    def _progress(self) -> Operation[Progress]:
-        body = yield from read_progress(self.id, GROUP)
+    def _id(self, timeout: float | None = None) -> str:
+        if self._broker_id is None:
+            self._broker_id = _django.resolve(self.id, timeout)
+        return self._broker_id
+
+    async def _aid(self, timeout: float | None = None) -> str:
+        if self._broker_id is None:
+            self._broker_id = await _django.aresolve(self.id, timeout)
+        return self._broker_id
+
+    def _progress(self, broker_id: str) -> Operation[Progress]:
+        body = yield from read_progress(broker_id, GROUP)
         return Progress(body.get("value"), body["ended"], body["total"])
 
-    def _result(self, timeout: Duration | None) -> Steps[R]:
-        limit = math.inf if timeout is None else seconds("timeout", timeout)
-        if not limit >= 0:
-            raise ValueError(f"timeout must be at least 0, not {timeout}")
-
+    def _result(self, limit: float) -> Steps[R]:
         wait = Wait(self._registry.client)
         try:
-            job = yield from self._registry.successors.wait_for_last(wait, self.id, limit)
+            job = yield from self._registry.successors.wait_for_last(wait, self._id(), limit)
         finally:
             yield from wait.reclaim_slot()
 
         result = stored_result(job)
         task = self._registry.definitions.get(job["topic"])
         return cast(R, task.codec.decode_result(result) if task else result)
+
+
+def _limit(timeout: Duration | None) -> float:
+    limit = math.inf if timeout is None else seconds("timeout", timeout)
+    if not limit >= 0:
+        raise ValueError(f"timeout must be at least 0, not {timeout}")
+    return limit
 
 
 def stored_result(job: views.Job) -> object:

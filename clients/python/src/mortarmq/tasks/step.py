@@ -341,4 +341,6 @@ def _enqueuer_of(task: object, step: OpenStep) -> Enqueuer[..., Any]:
         raise TypeError(f"a child needs a task, or `task.options(...)` without a connection, not {type(task).__name__}")
     if "idempotency_key" in task._options:
         raise TypeError(f"{task.name}: a child is stored exactly once, so it takes no idempotency_key")
+    if "database" in task._options:
+        raise TypeError(f"{task.name}: a child is stored with its step, so it takes no database")
     return task

@@ -12,8 +12,9 @@ from .._consumer.handler import is_in_idempotent_call
 from .._database import outbox
 from .._durations import Duration, seconds
 from .._operations import Operation
-from ..errors import NotFoundError, Reject
+from ..errors import Reject
 from ..message import Outgoing, log
+from . import _django
 from ._checks import check_dead_handler
 from ._definition import GROUP, Definition
 from ._follow_ups import publish_options
@@ -21,7 +22,7 @@ from ._registry import Registry
 from ._runner.execution import current_execution
 from ._steps.inline import call_directly
 from ._steps.open_step import inside_run
-from ._topic import ensure_topic, prepare_for_jobs
+from ._topic import prepare_for_jobs, store
 from .job import Job
 from .listing import DeadJob, ListedJob, allow_missing_topic, arguments_in_order
 
@@ -63,16 +64,22 @@ class Enqueuer(Generic[P, R]):
     def enqueue(self, /, *args: P.args, **kwargs: P.kwargs) -> Job[R]:
         """Stores a job with these arguments, and returns when a majority of the nodes has fsynced it.
 
+        Inside a transaction of Django, the job is a row of that transaction, and is sent after the commit.
+
         Raises:
             TypeError: An argument does not match the function's signature or annotations.
             RefusedError: The job was not stored.
             OutcomeUnknownError: It may be stored. Enqueue it again with the error's `idempotency_key`.
         """
-        return self._registry.client._run(self._enqueue(args, kwargs))
+        payload = self._payload(args, kwargs)
+        jobs = self._insert([payload], False)
+        return jobs[0] if jobs else self._registry.client._run(self._enqueue(payload))
 
     async def aenqueue(self, /, *args: P.args, **kwargs: P.kwargs) -> Job[R]:
         """As `enqueue`, for asyncio."""
-        return await self._registry.async_client._run(self._enqueue(args, kwargs))
+        payload = self._payload(args, kwargs)
+        jobs = await _django.call(self._insert, [payload], False)
+        return jobs[0] if jobs else await self._registry.async_client._run(self._enqueue(payload))
 
     def enqueue_many(
         self: _TakesInput[T, Q, S], inputs: Iterable[T], /, *args: Q.args, **kwargs: Q.kwargs
@@ -82,14 +89,19 @@ class Enqueuer(Generic[P, R]):
         An `idempotency_key` applies to the whole batch. Otherwise like `enqueue`.
         """
         task = cast("Enqueuer[..., S]", self)
-        return task._registry.client._run(task._enqueue_many(task._payloads(inputs, args, kwargs)))
+        if not (payloads := task._payloads(inputs, args, kwargs)):
+            return []
+        return task._insert(payloads, True) or task._registry.client._run(task._enqueue_many(payloads))
 
     async def aenqueue_many(
         self: _TakesInput[T, Q, S], inputs: Iterable[T], /, *args: Q.args, **kwargs: Q.kwargs
     ) -> list[Job[S]]:
         """As `enqueue_many`, for asyncio."""
         task = cast("Enqueuer[..., S]", self)
-        return await task._registry.async_client._run(task._enqueue_many(task._payloads(inputs, args, kwargs)))
+        if not (payloads := task._payloads(inputs, args, kwargs)):
+            return []
+        jobs = await _django.call(task._insert, payloads, True)
+        return jobs or await task._registry.async_client._run(task._enqueue_many(payloads))
 
     def follow_up(self, /, *args: P.args, **kwargs: P.kwargs) -> None:
         """Inside a job, enqueues another in the commit of its ack. If the attempt fails, nothing is enqueued.
@@ -105,6 +117,8 @@ class Enqueuer(Generic[P, R]):
         task = self._definition
         if "idempotency_key" in self._options:
             raise TypeError(f"{task.name}: a follow-up is stored exactly once, so it takes no idempotency_key")
+        if "database" in self._options:
+            raise TypeError(f"{task.name}: a follow-up is stored with the ack of its job, so it takes no database")
         execution = current_execution.get()
         if execution is None or not execution.is_running():
             raise RuntimeError(f"{task.name}: follow_up works only inside a job that a worker or `drain` runs")
@@ -129,6 +143,7 @@ class Enqueuer(Generic[P, R]):
         priority: int | None = None,
         ttl: Duration | None = None,
         idempotency_key: str | None = None,
+        database: str | None = None,
     ) -> "Enqueuer[P, R]": ...
 
     @overload
@@ -154,6 +169,7 @@ class Enqueuer(Generic[P, R]):
         priority: int | None = None,
         ttl: Duration | None = None,
         idempotency_key: str | None = None,
+        database: str | None = None,
         connection: object = _NO_CONNECTION,
         table: str | None = None,
     ) -> "Enqueuer[P, R] | OutboxEnqueuer[P]":
@@ -168,6 +184,7 @@ class Enqueuer(Generic[P, R]):
             priority: From 0 to the task's `max_priority`. Higher ones run first among the jobs of this task.
             ttl: Seconds from the enqueue after which the job is dropped if it has not started.
             idempotency_key: A repeat of this key returns the first job, by default for 5 minutes.
+            database: If Django has transactions open on several databases, the alias of the one that the job joins.
             connection: Inserts the job into the outbox table, in this connection's transaction, as `postgres.enqueue`
                 does. The enqueuer then returns a `message_id` instead of a job.
             table: The outbox table, as the relay's `--table`.
@@ -179,6 +196,7 @@ class Enqueuer(Generic[P, R]):
             "priority": priority,
             "ttl": ttl,
             "idempotency_key": idempotency_key,
+            "database": database,
         }
         options = {**self._options, **{name: value for name, value in given.items() if value is not None}}
         _check_options(self._definition, options)
@@ -188,21 +206,36 @@ class Enqueuer(Generic[P, R]):
             raise TypeError("table needs a connection")
         return Enqueuer(self._registry, self._definition, options)
 
-    def _enqueue(self, args: tuple[object, ...], kwargs: Mapping[str, object]) -> Operation[Job[R]]:
+    def _enqueue(self, payload: Mapping[str, object]) -> Operation[Job[R]]:
         task = self._definition
-        payload = task.codec.encode_arguments(args, kwargs)
         options = _job_options(task, self._options, payload)
-        published = yield from _store(
-            task, options, lambda: operations.publish(task.name, payload, **publish_options(options))
+        published = yield from store(
+            task, options.get("priority", 0), lambda: operations.publish(task.name, payload, **publish_options(options))
         )
         return Job(published.id, self._registry)
+
+    def _insert(self, payloads: Sequence[Mapping[str, object]], is_batch: bool) -> list[Job[R]]:
+        """Stores the jobs in a transaction of Django. It returns none if there is no transaction."""
+
+        def messages() -> list[Outgoing]:
+            outgoing = self._messages(payloads)
+            if (key := self._options.get("idempotency_key")) is not None:
+                for index, message in enumerate(outgoing):
+                    message.idempotency_key = operations.key_in_batch(key, index) if is_batch else key
+            return outgoing
+
+        ids = _django.store(self._registry, self._definition, self._options.get("database"), messages)
+        return [Job(job_id, self._registry) for job_id in ids]
 
     def _payloads(
         self, inputs: Iterable[object], args: tuple[object, ...], kwargs: Mapping[str, object]
     ) -> list[dict[str, object]]:
         self._check_inputs(inputs)
         # A generator may be endless.
-        return [self._payload((first, *args), kwargs) for first in itertools.islice(inputs, BATCH_MAX + 1)]
+        payloads = [self._payload((first, *args), kwargs) for first in itertools.islice(inputs, BATCH_MAX + 1)]
+        if len(payloads) > BATCH_MAX:
+            raise ValueError(f"{self.name}: the jobs exceed a batch's limit of {BATCH_MAX}")
+        return payloads
 
     def _check_inputs(self, inputs: object) -> None:
         if isinstance(inputs, str | bytes | Mapping):
@@ -219,11 +252,6 @@ class Enqueuer(Generic[P, R]):
         return self._definition.codec.encode_arguments(args, kwargs)
 
     def _enqueue_many(self, payloads: Sequence[Mapping[str, object]]) -> Operation[list[Job[R]]]:
-        if len(payloads) > BATCH_MAX:
-            raise ValueError(f"{self.name}: the jobs exceed a batch's limit of {BATCH_MAX}")
-        if not payloads:
-            return []
-
         key = self._options.get("idempotency_key")
         published = yield from self._store_all(
             payloads, lambda messages: operations.publish_batch(self.name, messages, idempotency_key=key)
@@ -233,10 +261,13 @@ class Enqueuer(Generic[P, R]):
     def _store_all(
         self, payloads: Sequence[Mapping[str, object]], send: Callable[[list[Outgoing]], Operation[T]]
     ) -> Operation[T]:
+        messages = self._messages(payloads)
+        return store(self._definition, self._options.get("priority", 0), lambda: send(messages))
+
+    def _messages(self, payloads: Sequence[Mapping[str, object]]) -> list[Outgoing]:
         shared = publish_options(self._options)
         shared.pop("idempotency_key", None)
-        messages = [Outgoing(payload, **_job_options(self._definition, shared, payload)) for payload in payloads]
-        return _store(self._definition, shared, lambda: send(messages))
+        return [Outgoing(payload, **_job_options(self._definition, shared, payload)) for payload in payloads]
 
 
 class OutboxEnqueuer(Generic[P]):
@@ -250,7 +281,7 @@ class OutboxEnqueuer(Generic[P]):
         connection: object,
         table: str | None,
     ) -> None:
-        for name in ("ttl", "idempotency_key"):
+        for name in ("ttl", "idempotency_key", "database"):
             if name in options:
                 raise TypeError(f"{name} cannot be combined with connection, because the outbox does not store it")
 
@@ -313,11 +344,13 @@ class _BaseTask(Enqueuer[P, R]):
 
         Use it as in `assert mail.enqueued() == [{"user": 7}]`. The follow-ups of one job are sorted by their JSON.
         """
-        return arguments_in_order(job for state in _WAITING for job in self.list_jobs(state))
+        unsent = _django.unsent_arguments(self._registry, self._definition)
+        return arguments_in_order(job for state in _WAITING for job in self.list_jobs(state)) + unsent
 
     async def aenqueued(self) -> list[dict[str, Any]]:
         """As `enqueued`, for asyncio."""
-        return arguments_in_order([job for state in _WAITING async for job in self.alist_jobs(state)])
+        unsent = await _django.call(_django.unsent_arguments, self._registry, self._definition)
+        return arguments_in_order([job for state in _WAITING async for job in self.alist_jobs(state)]) + unsent
 
     def on_dead(self, handler: DeadHandler) -> DeadHandler:
         """Registers a function of a `DeadJob` for this task. `App.on_dead` describes when it runs."""
@@ -350,16 +383,6 @@ def _job_options(task: Definition, given: Mapping[str, Any], payload: Mapping[st
         return given
     headers = {**given.get("headers", {}), **(task.headers(key) or {})}
     return {**given, "key": key, "delay": given.get("delay", task.debounce), "headers": headers}
-
-
-def _store(task: Definition, options: Mapping[str, Any], publish: Callable[[], Operation[T]]) -> Operation[T]:
-    """Also creates the topic again if it has been deleted since this process saw it."""
-    yield from prepare_for_jobs(task, options.get("priority", 0))
-    try:
-        return (yield from publish())
-    except NotFoundError:
-        yield from ensure_topic(task, options.get("priority", 0))
-        return (yield from publish())
 
 
 def _given_key(task: Definition, key: str | None, unique_key: str | None) -> str | None:

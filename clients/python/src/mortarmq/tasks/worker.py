@@ -8,6 +8,7 @@ from contextlib import closing
 from .._consumer.signals import stop_on_signals
 from .._durations import Duration, seconds
 from ..message import log
+from . import _django
 from ._declaration import declaration_of
 from ._definition import Definition
 from ._runner.routines import check_tasks
@@ -68,6 +69,7 @@ class TaskWorker:
         with stop_on_signals(self.stop), worker.client._nodes.outage.enabled(), closing(worker.runner):
             try:
                 worker.start(lambda: self._is_stopped)
+                _django.start_senders()
                 log_start(os.getpid(), worker.client._nodes.urls, self._concurrency, dispatcher.tasks.values())
                 self._serve(worker)
             finally:

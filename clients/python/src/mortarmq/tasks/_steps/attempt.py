@@ -1,6 +1,7 @@
 """The steps of a job that a worker runs. A job that sleeps or waits is postponed, and holds nothing meanwhile."""
 
 import json
+import math
 import time
 from collections.abc import Sequence
 from functools import partial
@@ -77,7 +78,8 @@ class AttemptSteps(Steps):
         return [Job(job_id, task._registry) for job_id in ids]
 
     async def wait(self, step: OpenStep, jobs: Sequence[Job[Any]], timeout_ms: int | None) -> list[object]:
-        name, ids = step.name, [job.id for job in jobs]
+        name = step.name
+        ids = [job._broker_id or await step.offload(job._id, math.inf) for job in jobs]
         if (saved := await step.find("wait")) is MISSING:
             with saving_cancel(step):
                 outcomes = await self._await_outcomes(step, ids, timeout_ms)
@@ -89,9 +91,9 @@ class AttemptSteps(Steps):
 
         # The function may change the results that it gets, and the jobs can come in another order in each run.
         by_id = {outcome["id"]: outcome for outcome in json.loads(json.dumps(outcomes))}
-        if other := next((job for job in jobs if job.id not in by_id), None):
+        if other := next((job for job in jobs if job._id() not in by_id), None):
             raise Reject(f"the wait {name!r} was saved for other jobs, and has no outcome of {other.id}")
-        results = [result_of(by_id[job.id], job.id, job._registry) for job in jobs]
+        results = [result_of(by_id[job._id()], job.id, job._registry) for job in jobs]
         errors = {id(it): (name, it) for it in results if isinstance(it, Exception)}
 
         def put() -> None:

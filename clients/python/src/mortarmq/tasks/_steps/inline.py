@@ -7,7 +7,6 @@ from collections.abc import Callable, Coroutine, Sequence
 from contextvars import ContextVar
 from typing import TYPE_CHECKING, Any, TypeVar
 
-from ..._durations import Duration
 from ...errors import Reject
 from .. import _waiting
 from .._failure import summarize
@@ -44,7 +43,7 @@ class InlineSteps(Steps):
         self._outer = (direct_call.get(), own_branch.get())
         direct_call.set(self)
         own_branch.set(current_branch())
-        self._watch = Watch(is_attempt=True).__enter__()
+        self._watch = Watch(is_attempt=True, is_direct=True).__enter__()
         return self
 
     def __exit__(self, kind: object, error: BaseException | None, trace: object) -> None:
@@ -110,7 +109,7 @@ class _InlineJob(Job[Any]):
         self._outcome = outcome
         self._cause = cause
 
-    def _result(self, timeout: Duration | None) -> _waiting.Steps[Any]:
+    def _result(self, limit: float) -> _waiting.Steps[Any]:
         yield from ()
         if isinstance(self._outcome, JobFailedError):
             raise self._outcome from self._cause

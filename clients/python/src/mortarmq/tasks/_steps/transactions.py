@@ -10,24 +10,30 @@ from ...errors import Reject
 _provided: ContextVar[tuple[object, ...]] = ContextVar("mortarmq_provided", default=())
 _outer_depths: ContextVar[dict[Any, int] | None] = ContextVar("mortarmq_outer_depths", default=None)
 """For each connection of Django, the `atomic` blocks that surround the attempt, such as those of a `TestCase`."""
+job_depths: ContextVar[dict[Any, int] | None] = ContextVar("mortarmq_job_depths", default=None)
+"""The same, but a direct call leaves it alone, because a job that the call enqueues joins its caller's transaction."""
 
 
 class Watch:
     """Surrounds middleware and its function. `add` takes the values that the middleware provides."""
 
-    def __init__(self, *, is_attempt: bool) -> None:
+    def __init__(self, *, is_attempt: bool, is_direct: bool = False) -> None:
         self._is_attempt = is_attempt
+        self._is_direct = is_direct
 
     def __enter__(self) -> "Watch":
-        self._outer = (_provided.get(), _outer_depths.get())
+        self._outer = (_provided.get(), _outer_depths.get(), job_depths.get())
         if self._is_attempt:
             _provided.set(())
             _outer_depths.set({it: len(it.atomic_blocks) for it in _django_connections()})
+            if not self._is_direct:
+                job_depths.set(_outer_depths.get())
         return self
 
     def __exit__(self, *exception: object) -> None:
         _provided.set(self._outer[0])
         _outer_depths.set(self._outer[1])
+        job_depths.set(self._outer[2])
 
     def add(self, values: Iterable[object]) -> None:
         _provided.set((*_provided.get(), *values))

@@ -1,0 +1,202 @@
+"""Moves the rows of one database to their brokers.
+
+Senders take no locks, so several may publish one row, and its idempotency key stores it once. Each publishes the oldest
+rows of a topic, in their order. A row that it does not see is therefore stored already, or has not committed.
+"""
+
+import itertools
+import json
+import time
+from collections import defaultdict
+from collections.abc import Iterable, Sequence
+from dataclasses import replace
+from typing import Any, TypeVar
+
+from django.db import connections, transaction
+
+from ... import _operations as operations
+from ..._operations import Operation
+from ..._retry import Request
+from ...errors import ConflictError, InvalidRequestError, UnavailableError
+from ...message import log
+from ...tasks._status import read_jobs
+from ...tasks._topic import prepare_for_jobs, store
+from .. import _transactions
+from . import routes
+from .models import SentJob, UnsentJob
+from .routes import Route
+
+T = TypeVar("T")
+Name = tuple[str, str]
+"""The backend and the topic of a row."""
+
+_BATCH_MAX = 100
+_BATCH_BYTES = 4 << 20
+_RETRY_FOR = 1.0
+"""Lets a request try each node. The next round reads the rows again."""
+_READ_AGE_MAX = 30.0
+"""Another sender may have moved a row since it was read, and the broker may forget an idempotency key after 60 s."""
+_KEEP_MS = 8 * 86_400_000
+"""The time between two checks whether the broker still has a sent job. It outlasts the default retention."""
+_KNOWN_MAX = 10_000
+
+broker_ids: dict[str, str] = {}
+"""By the id of a row. A job can run, and even end, before its sender has written this to the database."""
+
+
+class UnknownTaskError(Exception):
+    """The rows of a topic are left to other processes."""
+
+
+def remember(job_id: str, broker_id: str) -> None:
+    # The rollback of a test restores a row, which then gets another job.
+    if _transactions.is_testing():
+        return
+    if len(broker_ids) >= _KNOWN_MAX:
+        broker_ids.clear()
+    broker_ids[job_id] = broker_id
+
+
+class Sender:
+    """One thread at a time may use it."""
+
+    def __init__(self, alias: str) -> None:
+        self.alias = alias
+        self._published: list[SentJob] = []
+        """The jobs whose rows it has yet to delete. They are not sent again, however long the database is locked."""
+        self._refusals: list[Exception] = []
+        self._read_at = 0.0
+
+    def send(self) -> dict[Name, Exception]:
+        """Sends all rows, and returns the errors of the topics whose rows must wait."""
+        self._refusals.clear()
+        self._record()
+        failures: dict[Name, Exception] = {}
+        while rows := self._read(failures):
+            known = routes.known()
+            for name, batch in _by_name(rows).items():
+                try:
+                    if name not in known:
+                        raise UnknownTaskError("this process has not imported the task")
+                    self._publish(known[name], batch)
+                except Exception as error:
+                    failures[name] = error
+            self._record()
+        return failures
+
+    def send_or_raise(self) -> None:
+        for error in [*self.send().values(), *self._refusals]:
+            if not isinstance(error, UnknownTaskError):
+                raise error
+
+    def forget_ended(self) -> bool:
+        """Deletes a batch of the ids whose jobs retention has removed. Returns whether there may be more."""
+        now_ms, known = _now_ms(), routes.known()
+        table = SentJob.objects.using(self.alias)
+        due = table.filter(checked_ms__lt=now_ms - _KEEP_MS, topic__in={topic for _, topic in known})
+        has_progressed = False
+        for name, rows in _by_name(due[: 5 * _BATCH_MAX]).items():
+            if route := known.get(name):
+                self._read_at = time.monotonic()
+                jobs = self._run(route, read_jobs([row.broker_id for row in rows]))
+                ended = {broker_id for broker_id, job in jobs.items() if not job or job["state_name"] == "ended"}
+                table.filter(id__in=[row.id for row in rows if row.broker_id in ended]).delete()
+                table.filter(id__in=[row.id for row in rows]).update(checked_ms=now_ms)
+                has_progressed = True
+        return has_progressed
+
+    def _read(self, skipped: Iterable[Name]) -> list[UnsentJob]:
+        waiting = UnsentJob.objects.using(self.alias).filter(error=None)
+        for backend, topic in skipped:
+            waiting = waiting.exclude(backend=backend, topic=topic)
+
+        self._read_at = time.monotonic()
+        rows = list(waiting.order_by("position")[:_BATCH_MAX])
+        sizes_before = itertools.accumulate((len(row.message) for row in rows), initial=0)
+        return [row for row, size in zip(rows, sizes_before, strict=False) if size < _BATCH_BYTES]
+
+    def _publish(self, route: Route, rows: Sequence[UnsentJob]) -> None:
+        task, messages = route.task, [_message(row) for row in rows]
+        priority = max(message.get("priority", 0) for message in messages)
+        # An error here is the topic's, and must not mark a row.
+        self._run(route, prepare_for_jobs(task, priority))
+
+        try:
+            publish = store(task, priority, lambda: operations._produce(task.name, messages, rows[0].id, {}))
+            published = self._run(route, publish)
+        except (InvalidRequestError, ConflictError) as error:
+            # Without a code, the answer is not a broker's. A proxy's limit on the size still applies to the row.
+            if error.code is None and error.status != 413:
+                raise
+            if len(rows) == 1:
+                self._mark_refused(rows[0], error)
+            else:
+                self._publish(route, rows[: len(rows) // 2])
+                self._publish(route, rows[len(rows) // 2 :])
+            return
+
+        for row, job in zip(rows, published, strict=True):
+            sent = SentJob(id=row.id, topic=row.topic, backend=row.backend, broker_id=job.id, checked_ms=_now_ms())
+            self._published.append(sent)
+            if not connections[self.alias].in_atomic_block:
+                remember(row.id, job.id)
+
+    def _run(self, route: Route, operation: Operation[T]) -> T:
+        client = route.registry.client
+
+        def check_age() -> None:
+            if time.monotonic() > self._read_at + _READ_AGE_MAX:
+                raise UnavailableError("the broker is too slow")
+
+        def send(request: Request) -> Any:
+            give_up_at = time.monotonic() + _RETRY_FOR
+            request = replace(request, is_abandoned=lambda: time.monotonic() > give_up_at, is_combinable=False)
+            return client._send(replace(request, on_attempt=check_age))
+
+        return client._run(operation, send)
+
+    def _mark_refused(self, row: UnsentJob, error: Exception) -> None:
+        self._refusals.append(error)
+        reason = str(error.args[0]).removeprefix("message 0: ")
+        if UnsentJob.objects.using(self.alias).filter(position=row.position, error=None).update(error=reason):
+            text = "%s: the broker has refused the job %s, which stays in the table %s until its `error` is null: %s"
+            log.error(text, row.topic, row.id, _transactions.TABLE, reason)
+
+    def _record(self) -> None:
+        if not self._published:
+            return
+
+        # Where conflicts cannot be ignored, the other sender's commit is visible to the next try.
+        sent, features = SentJob.objects.using(self.alias), connections[self.alias].features
+        ids = [job.id for job in self._published]
+        recorded = set() if features.supports_ignore_conflicts else set(sent.in_bulk(ids))
+        # With one order, two senders cannot deadlock.
+        new = sorted((job for job in self._published if job.id not in recorded), key=lambda job: job.id)
+        with transaction.atomic(self.alias):
+            sent.bulk_create(new, ignore_conflicts=features.supports_ignore_conflicts)
+            UnsentJob.objects.using(self.alias).filter(id__in=ids).delete()
+        self._published.clear()
+
+
+Row = TypeVar("Row", UnsentJob, SentJob)
+
+
+def _by_name(rows: Iterable[Row]) -> dict[Name, list[Row]]:
+    groups = defaultdict(list)
+    for row in rows:
+        groups[row.backend, row.topic].append(row)
+    return groups
+
+
+def _message(row: UnsentJob) -> dict[str, Any]:
+    """The delay and the TTL count from the enqueue. The broker drops a job whose TTL has passed, and records that."""
+    message: dict[str, Any] = json.loads(row.message)
+    waited_ms = max(_now_ms() - row.enqueued_ms, 0)
+    for name, least in (("delay_ms", 0), ("ttl_ms", 1)):
+        if message.get(name):
+            message[name] = max(message[name] - waited_ms, least)
+    return message
+
+
+def _now_ms() -> int:
+    return int(time.time() * 1000)

@@ -1,0 +1,34 @@
+"""The configuration that Django finds for the entry `mortarmq.django` in `INSTALLED_APPS`."""
+
+from typing import Any
+
+from django.apps import AppConfig
+from django.core.signals import request_started
+from django.db import connections
+from django.db.backends.signals import connection_created
+
+
+class MortarMQConfig(AppConfig):
+    # Celery and others import the module `tasks` of every app, and that of `mortarmq.django` needs Django's tasks.
+    name = "mortarmq.django._outbox"
+    label = "mortarmq"
+    verbose_name = "MortarMQ"
+
+    def ready(self) -> None:
+        from ._outbox import background
+
+        # A server may fork after this call, so each process starts its senders with its first request.
+        request_started.connect(background.start_all)
+        connection_created.connect(_lock_sqlite_at_begin)
+        for connection in connections.all(initialized_only=True):
+            _lock_sqlite_at_begin(connection)
+
+
+def _lock_sqlite_at_begin(connection: Any, **_: object) -> None:
+    """Makes a transaction wait for the senders, which write in the background.
+
+    After a plain `BEGIN` and a read, SQLite does not wait for the write lock, and fails with "database is locked".
+    """
+    if connection.vendor == "sqlite" and not connection.settings_dict["OPTIONS"].get("transaction_mode"):
+        # Django has the option `transaction_mode` only from 5.1 on.
+        connection._start_transaction_under_autocommit = lambda: connection.cursor().execute("BEGIN IMMEDIATE")
