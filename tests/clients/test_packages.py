@@ -53,6 +53,7 @@ def install_python(run, directory, *requirements):
 def test_python_installs_from_a_wheel(run, tmp_path):
     run("pip", "wheel", "--no-deps", CLIENTS / "python")
     python = install_python(run, tmp_path, *tmp_path.glob("mortarmq-*.whl"), "pytest")
+    assert list(tmp_path.rglob("site-packages/mortarmq/django/_outbox/migrations/0001_initial.py"))
     assert run(python, "hello.py") == "hello, Ada\n"
     with subprocess.Popen([python, "-m", "mortarmq", "worker", "shop:app"], cwd=tmp_path, env=run.variables) as worker:
         try:
