@@ -266,6 +266,35 @@ def test_worker_command_finds_the_tasks(tasks, queues, payments, worker):
     assert (result.return_value, payments.get().amount) == (7, 7)
 
 
+@pytest.mark.parametrize(
+    ("package", "lines", "difference"),
+    [
+        ("other", "", "its settings in the package django_project"),
+        ("django_project", "DATABASES['default']['NAME'] += '.other'", "another database"),
+    ],
+)
+def test_worker_of_a_second_project_is_refused(tasks, queues, tmp_path, package, lines, difference):
+    def run(options):
+        text = f"from django_project.settings import *\n{lines}\nTASKS['default']['OPTIONS'] |= {options}"
+        (tmp_path / "second.py").write_text(text)
+        # The settings are a module of the package, and outside the repository.
+        program = f"import sys, second; sys.modules['{package}.second'] = second; "
+        program += "from mortarmq.django.tasks import app; print(app().drain())"
+        variables = {"DJANGO_SETTINGS_MODULE": f"{package}.second", "PYTHONPATH": os.pathsep.join(sys.path)}
+        command = [sys.executable, "-B", "-c", program]
+        return subprocess.run(command, cwd=tmp_path, env=os.environ | variables, capture_output=True, text=True)
+
+    queues.drain()
+    result = tasks.echo.enqueue(1)
+    refusal = run({}).stderr
+    assert f"the topic django.default belongs to a Django project with {difference}" in refusal
+    assert '"topic_prefix": "django."' in refusal
+
+    assert run({"topic_prefix": "own."}).stdout == "0\n"
+    assert run({"topic_prefix": "django."}).stdout == "1\n"
+    assert tasks.echo.get_result(result.id).return_value == 1
+
+
 def test_keyboard_interrupt_fails_only_its_job(tasks, queues, worker):
     interrupted = [tasks.interrupt.enqueue(), tasks.interrupt_async.enqueue()]
     worker()

@@ -30,7 +30,7 @@ from ..errors import InvalidRequestError, NotFoundError
 from ..message import Message, Outgoing
 from ..tasks import App, Job, Task, _django, current_job
 from ..tasks.task import Enqueuer
-from . import _attempts, _declared, _result_ids, _results, _transactions
+from . import _attempts, _declared, _project, _result_ids, _results, _transactions
 from ._framework import (
     FAILED,
     MAX_PRIORITY,
@@ -113,6 +113,7 @@ class Backend(BaseTaskBackend):
         if self._database is not None and (not isinstance(self._database, str) or self._database not in connections):
             raise ImproperlyConfigured(f"database in TASKS must be the alias of a database, not {self._database!r}")
 
+        self._prefix = self.options.get("topic_prefix", _project.DEFAULT_PREFIX)
         configuration = repr((alias, sorted(self.queues), self.options))
         self._app, self._queues = _shared.get(configuration) or _shared.setdefault(configuration, self._create_app())
         self._queue_names = {queue.name: name for name, queue in self._queues.items()}
@@ -195,7 +196,13 @@ class Backend(BaseTaskBackend):
 
         app = App(Client(**connection) if connection else None, name=None)
         app._registry.backend = self.alias
-        return app, {queue: self._add_queue(app, queue, settings) for queue in sorted(self.queues)}
+        queues = {queue: self._add_queue(app, queue, settings) for queue in sorted(self.queues)}
+
+        if self._prefix == _project.DEFAULT_PREFIX:
+            name = app._registry.declared_name = _project.app_name(self.alias)
+            if "topic_prefix" not in self.options:
+                app._registry.check_worker = lambda: _project.check_topics(name, (it.name for it in queues.values()))
+        return app, queues
 
     def _add_queue(self, app: App, queue: str, settings: dict[str, Any]) -> _Queue:
         def run(task: str, args: list[Any], kwargs: dict[str, Any]) -> object:
@@ -204,7 +211,7 @@ class Backend(BaseTaskBackend):
                 _django.rows().remember(result_id, job.id)
             return _attempts.run(type(self), app.client, self._result_of(job.topic, job))
 
-        task = app.task(run, name=self.options.get("topic_prefix", "django.") + queue, **settings)
+        task = app.task(run, name=self._prefix + queue, **settings)
         task._definition.announce_end = self._announce_end
         return task
 

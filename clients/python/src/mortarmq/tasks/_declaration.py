@@ -23,8 +23,8 @@ def declaration_of(registry: Registry, served: Sequence[Definition], *, sets_sch
         "tasks": [_describe(registry, task, sets_schedules=sets_schedules) for task in served],
         "other_tasks": sorted(registry.definitions.keys() - {task.name for task in served}),
     }
-    if registry.name:
-        declaration["app"] = registry.name
+    if registry.declared_name:
+        declaration["app"] = registry.declared_name
     if not sets_schedules:
         declaration["skip_schedules"] = True
     return declaration

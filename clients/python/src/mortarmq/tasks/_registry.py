@@ -6,6 +6,7 @@ from collections.abc import Callable
 from weakref import WeakValueDictionary
 
 from .. import _test_brokers
+from .._operations import Operation
 from ..client import AsyncClient, Client
 from ..message import log
 from ._definition import Definition
@@ -22,6 +23,10 @@ class Registry:
         self.name = name
         self.backend = ""
         """The alias in Django's `TASKS`, if this is the app of a backend."""
+        self.declared_name = name
+        """The app's name in the broker. A backend of Django has one that does not prefix its tasks."""
+        self.check_worker: Callable[[], Operation[None]] | None = None
+        """Can refuse a worker before it changes anything."""
         self.definitions: dict[str, Definition] = {}
         self.middleware: list[Middleware] = []
         """The outermost is first."""
