@@ -177,9 +177,9 @@ impl Server {
         };
 
         let listeners =
-            Listeners { process: &process, config: &config, cluster_id, certificates: &certificates, permits };
+            Listeners { process: &process, config: &config, cluster_id, certificates: &certificates, permits, alive };
         let waited = if has_peers { Ok(()) } else { process.await_leadership(&config, &mut recovery) };
-        let mut addresses = match waited.map(|()| before_listening()).and_then(|()| listeners.open(alive)) {
+        let mut addresses = match waited.map(|()| before_listening()).and_then(|()| listeners.open()) {
             Ok(addresses) => addresses,
             Err(error) => return Err(process.end_with(error)),
         };

@@ -1,7 +1,8 @@
 //! Node shutdown, and the log output up to that point.
 
 use std::fs::File;
-use std::io::{BufRead, BufReader, PipeReader, Write};
+use std::io::{BufRead, BufReader, PipeReader, Read, Write};
+use std::net::TcpStream;
 use std::os::fd::OwnedFd;
 use std::process::{Child, Stdio};
 use std::time::Duration;
@@ -12,7 +13,7 @@ use rustix::fs::{OFlags, fcntl_setfl};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 
-use crate::support::{Broker, Done, free_port, mortarmq, run, wait_for};
+use crate::support::{Broker, Done, broker_with_topic, free_port, mortarmq, run, wait_for};
 
 #[test]
 #[ignore = "slow"]
@@ -53,6 +54,22 @@ fn a_second_signal_ends_a_node_at_once_and_nothing_confirmed_is_lost() {
     disk.set_sync_delay(Duration::ZERO);
     broker.restart();
     assert!(broker.found.starts_with("recovered 10 messages"), "{}", broker.found);
+}
+
+#[test]
+fn a_stop_answers_the_http_request_in_progress_and_closes_idle_connections() {
+    let (_folder, mut broker) = broker_with_topic(&[]);
+    let [mut idle, mut busy] = [(); 2].map(|()| TcpStream::connect(&broker.listen.http).unwrap());
+    let head = "Host: localhost\r\nContent-Type: application/json\r\nContent-Length: 2\r\nExpect: 100-continue";
+    write!(busy, "POST /v1/topics/orders/produce HTTP/1.1\r\n{head}\r\n\r\n").unwrap();
+    busy.read_exact(&mut [0; "HTTP/1.1 100 Continue\r\n\r\n".len()]).unwrap();
+
+    broker.signal(Signal::TERM);
+    assert_eq!(idle.read(&mut [0]).unwrap_or(0), 0);
+    let mut response = String::new();
+    _ = busy.write_all(b"{}").and_then(|()| busy.read_to_string(&mut response));
+    assert!(response.starts_with("HTTP/1.1 "), "{response:?}");
+    assert_eq!(broker.wait_for_end(), Some(0));
 }
 
 #[test]

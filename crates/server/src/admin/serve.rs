@@ -2,6 +2,7 @@
 
 use std::convert::Infallible;
 use std::net::SocketAddr;
+use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -17,7 +18,7 @@ use hyper::service::{Service as _, service_fn};
 use hyper_util::rt::TokioIo;
 use hyper_util::service::TowerToHyperService;
 use mortarmq_http::{Peer, ShortRoute, Shortcut};
-use tokio::sync::watch;
+use tokio::sync::{mpsc, watch};
 
 use crate::admin::hosts::HostCheck;
 use crate::admin::listener::{AdminListener, AdminStream};
@@ -60,20 +61,21 @@ impl Routes {
 }
 
 impl HttpServer {
-    /// Accepts connections until the node stops.
-    pub(crate) async fn listen(mut self, mut listener: AdminListener) {
+    /// Accepts connections until the node stops. Each holds a clone of `alive`.
+    pub(crate) async fn listen(mut self, mut listener: AdminListener, alive: mpsc::Sender<()>) {
         let _guard = AbortOnPanic;
         loop {
             let (stream, peer) = tokio::select! {
                 accepted = listener.accept() => accepted,
                 _ = self.stopping.wait_for(|is_stopping| *is_stopping) => return,
             };
-            tokio::spawn(self.clone().serve(stream, peer));
+            tokio::spawn(self.clone().serve(stream, peer, alive.clone()));
         }
     }
 
     /// Serves one connection. If the client closes it, the request in progress is dropped, which ends a consume's wait.
-    async fn serve(self, mut stream: AdminStream, remote: SocketAddr) {
+    /// When the node stops, that request gets its response first.
+    async fn serve(self, mut stream: AdminStream, remote: SocketAddr, _alive: mpsc::Sender<()>) {
         let Self { routes, hosts, stopping, is_long_running } = &self;
         let (exemption, progress) = (&stream.exemption(), &stream.progress());
         let close_requested = stream.registration.close_requested();
@@ -108,7 +110,17 @@ impl HttpServer {
         // The stream has its own timeouts.
         let mut builder = http1::Builder::new();
         builder.header_read_timeout(None).max_buf_size(BUFFER_BYTES_MAX);
-        let connection = builder.serve_connection(TokioIo::new(&mut stream), service_fn(respond));
+        let connection = async {
+            let mut connection = pin!(builder.serve_connection(TokioIo::new(&mut stream), service_fn(respond)));
+            let mut stopping = stopping.clone();
+            tokio::select! {
+                biased;
+                ended = &mut connection => return ended,
+                _ = stopping.wait_for(|is_stopping| *is_stopping) => {}
+            }
+            connection.as_mut().graceful_shutdown();
+            connection.await
+        };
         tokio::select! {
             biased;
             ended = connection => {

@@ -26,15 +26,16 @@ pub(super) struct Listeners<'a> {
     pub(super) cluster_id: [u8; 16],
     pub(super) certificates: &'a Certificates,
     pub(super) permits: Permits,
+    /// Each connection holds a clone of this, so that a stop can wait for them.
+    pub(super) alive: mpsc::Sender<()>,
 }
 
 type Bound = (TcpListener, SocketAddr);
 
 impl Listeners<'_> {
-    /// Binds every listener before it serves any, so that all accept connections once `/readyz` succeeds. Each client
-    /// connection holds a clone of `alive`.
-    pub(super) fn open(&self, alive: mpsc::Sender<()>) -> Result<Addresses, StartError> {
-        let Self { process: Process { runtime, .. }, config, .. } = self;
+    /// Binds every listener before it serves any, so that all accept connections once `/readyz` succeeds.
+    pub(super) fn open(self) -> Result<Addresses, StartError> {
+        let Self { process: Process { runtime, .. }, config, alive, .. } = &self;
         let (listener, client) = self.bind("listen_client", config.listen_client)?;
         let (admin_listener, admin) = self.bind("listen_admin", config.listen_admin)?;
         let (ws_listener, ws) = self.bind_optional("listen_ws", config.listen_ws, None)?.unzip();
@@ -51,15 +52,15 @@ impl Listeners<'_> {
             self.bind_optional("listen_management", config.listen_management, fallback)?.unzip();
 
         if let Some(listener) = amqp_listener {
-            self.serve_amqp(listener, alive.clone());
+            self.serve_amqp(listener);
         }
 
-        let handler = self.client_handler(client, &alive);
+        let handler = self.client_handler(client);
         if let Some(listener) = ws_listener {
             let listener = self.listener(listener, ListenerKind::WebSocket);
             runtime.spawn(handler.clone().listen(listener, Some(Arc::new(config.ws_origins.clone())), alive.clone()));
         }
-        runtime.spawn(handler.listen(self.listener(listener, ListenerKind::Client), None, alive));
+        runtime.spawn(handler.listen(self.listener(listener, ListenerKind::Client), None, alive.clone()));
 
         if let Some(listener) = sqs_listener {
             self.serve_sqs(listener);
@@ -72,7 +73,7 @@ impl Listeners<'_> {
         Ok(Addresses { client, ws, admin, http, sqs, amqp, management, peer: None })
     }
 
-    fn client_handler(&self, client_address: SocketAddr, alive: &mpsc::Sender<()>) -> ClientHandler {
+    fn client_handler(&self, client_address: SocketAddr) -> ClientHandler {
         let Self { process: Process { shared, peers, .. }, config, cluster_id, .. } = *self;
         let process = ClientProcess { directory: peers.directory.clone(), metrics: Arc::clone(&shared.metrics) };
         let config = mortarmq_native::Config {
@@ -84,7 +85,7 @@ impl Listeners<'_> {
         };
 
         let api = mortarmq_native::Api::new(Arc::clone(&shared.queue), process, config);
-        ClientHandler { api, shared: Arc::clone(shared), alive: alive.downgrade() }
+        ClientHandler { api, shared: Arc::clone(shared), alive: self.alive.downgrade() }
     }
 
     /// Serves the HTTP API on the admin listener and on `listen_http`, and the console on the former.
@@ -139,12 +140,17 @@ impl Listeners<'_> {
         self.serve(server, listener, ListenerKind::Sqs);
     }
 
-    fn serve_amqp(&self, socket: TcpListener, alive: mpsc::Sender<()>) {
+    fn serve_amqp(&self, socket: TcpListener) {
         let Self { process: Process { shared, runtime, .. }, config, .. } = *self;
         let queue = Arc::clone(&shared.queue);
         let api = mortarmq_amqp::Api::new(Arc::clone(&queue), config.amqp.clone());
 
-        runtime.spawn(listener::amqp::listen(self.listener(socket, ListenerKind::Amqp), api, queue, alive));
+        runtime.spawn(listener::amqp::listen(
+            self.listener(socket, ListenerKind::Amqp),
+            api,
+            queue,
+            self.alive.clone(),
+        ));
     }
 
     fn serve_management(&self, listener: TcpListener, amqp: Option<SocketAddr>) {
@@ -167,7 +173,7 @@ impl Listeners<'_> {
     fn serve(&self, server: HttpServer, socket: TcpListener, kind: ListenerKind) {
         let listener =
             AdminListener::new(self.listener(socket, kind)).with_idle_timeout_ms(self.config.http_idle_timeout_ms);
-        self.process.runtime.spawn(server.listen(listener));
+        self.process.runtime.spawn(server.listen(listener, self.alive.clone()));
     }
 
     fn listener(&self, socket: TcpListener, kind: ListenerKind) -> listener::Listener {
