@@ -16,6 +16,8 @@ FROM gcr.io/distroless/cc-debian12:nonroot
 COPY --from=build /usr/local/bin/mortarmq /usr/local/bin/mortarmq
 COPY --from=build --chown=65532:65532 /data /var/lib/mortarmq
 ENV MORTARMQ_DATA_DIR=/var/lib/mortarmq
+# A published port does not reach the container's loopback address.
+ENV MORTARMQ_LISTEN_CLIENT=0.0.0.0:7188
 VOLUME /var/lib/mortarmq
 # Clients, peers, admin API, HTTP API, AMQP (with listen_amqp).
 EXPOSE 7188 7189 7190 7191 5672

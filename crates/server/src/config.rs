@@ -55,8 +55,6 @@ pub struct Config {
     pub listen_admin: SocketAddr,
     /// The address of the HTTP API for applications, unless it is off. Port 0 picks a free port.
     pub listen_http: Option<SocketAddr>,
-    /// Whether `listen_http` was set explicitly. If not, the node starts even if the address is in use.
-    pub is_listen_http_set: bool,
     /// The options of the HTTP API.
     pub http: mortarmq_http::Options,
     /// The time after which an idle HTTP, SQS or admin connection is closed.
@@ -345,7 +343,6 @@ impl Settings {
             listen_client: address("listen_client")?,
             listen_ws: optional("listen_ws")?,
             listen_http: optional("listen_http")?,
-            is_listen_http_set: find("listen_http").is_some(),
             http_idle_timeout_ms: value("http_idle_timeout_ms").number(),
             http: self.http_options(),
             listen_sqs: optional("listen_sqs")?,

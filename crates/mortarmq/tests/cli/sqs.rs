@@ -75,6 +75,7 @@ fn invalid_sqs_settings_fail_the_start() {
     ] {
         let mut command = mortarmq();
         command.args(["serve", "--listen-client", "127.0.0.1:0", "--listen-admin", "127.0.0.1:0"]).args(flags);
+        command.env("MORTARMQ_LISTEN_HTTP", "off");
         let done = Done::of(command.current_dir(&folder).stdin(Stdio::null()).output().unwrap());
         assert!(done.code == Some(code) && done.stderr.contains(cause), "{flags:?}: {done:?}");
     }

@@ -25,7 +25,7 @@ impl BindScope {
     }
 }
 
-/// Rejects an address that was set and is out of reach. A default address is adapted instead.
+/// Rejects an address that is out of scope. Every default address is on loopback, unless the node is open on purpose.
 ///
 /// # Source
 /// docs/reference/security.md.
@@ -37,11 +37,10 @@ pub(super) fn check(
 ) -> Result<SocketAddr, ConfigError> {
     match (scope, is_set) {
         (BindScope::Everywhere, false) => Ok((Ipv4Addr::UNSPECIFIED, address.port()).into()),
-        (BindScope::Loopback, false) => Ok((Ipv4Addr::LOCALHOST, address.port()).into()),
         // `::ffff:127.0.0.1` is loopback too.
-        (BindScope::Loopback, true) if !address.ip().to_canonical().is_loopback() => {
+        (BindScope::Loopback, _) if !address.ip().to_canonical().is_loopback() => {
             Err(ConfigError::NotLoopback { key, address })
         }
-        (BindScope::Loopback | BindScope::Everywhere, true) | (BindScope::Any, _) => Ok(address),
+        (BindScope::Loopback | BindScope::Any, _) | (BindScope::Everywhere, true) => Ok(address),
     }
 }

@@ -99,12 +99,7 @@ pub const KEYS: &[Key] = &[
         "This node's failure zone, such as a rack or an availability zone. New replicas are spread over zones, and `doctor` warns if \
          one zone holds a majority",
     ),
-    ready(
-        "listen_client",
-        Kind::Address,
-        "0.0.0.0:7188",
-        "Address for wire protocol clients; without credentials the default is 127.0.0.1:7188",
-    ),
+    ready("listen_client", Kind::Address, "127.0.0.1:7188", "Address for wire protocol clients"),
     ready(
         "listen_peer",
         Kind::Address,
@@ -112,12 +107,7 @@ pub const KEYS: &[Key] = &[
         "Address for connections from other nodes; used only with `peers`",
     ),
     ready("listen_admin", Kind::Address, "127.0.0.1:7190", "Address for the admin API, metrics and health checks"),
-    ready(
-        "listen_http",
-        Kind::AddressOrOff,
-        "127.0.0.1:7191",
-        "Address for the HTTP API of applications; if the default is in use, the node starts without it",
-    ),
+    ready("listen_http", Kind::AddressOrOff, "127.0.0.1:7191", "Address for the HTTP API of applications"),
     ready(
         "http_max_wait_ms",
         Kind::Number(0, 300_000),

@@ -295,3 +295,9 @@ fn anonymous_node_defaults_to_all_interfaces() {
     let config = with_flags(&[("allow_anonymous", "true"), ("admin_password", "a password")]).unwrap();
     assert!(!config.allow_anonymous && config.listen_admin.ip().is_loopback());
 }
+
+#[test]
+fn a_credential_opens_no_listener() {
+    let config = with_flags(&[("admin_password", "a password")]).unwrap();
+    assert!([config.listen_client, config.listen_http.unwrap()].iter().all(|address| address.ip().is_loopback()));
+}

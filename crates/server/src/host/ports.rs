@@ -14,7 +14,7 @@ pub(crate) fn check(config: &Config) -> Result<(), StartError> {
         ("listen_client", Some(config.listen_client)),
         ("listen_admin", Some(config.listen_admin)),
         ("listen_ws", config.listen_ws),
-        ("listen_http", config.listen_http.filter(|_| config.is_listen_http_set)),
+        ("listen_http", config.listen_http),
         ("listen_sqs", config.listen_sqs.filter(|_| config.is_listen_sqs_set)),
         ("listen_amqp", config.listen_amqp.filter(|_| config.is_listen_amqp_set)),
         ("listen_management", config.listen_management.filter(|_| config.is_listen_management_set)),

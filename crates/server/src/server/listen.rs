@@ -39,9 +39,7 @@ impl Listeners<'_> {
         let (listener, client) = self.bind("listen_client", config.listen_client)?;
         let (admin_listener, admin) = self.bind("listen_admin", config.listen_admin)?;
         let (ws_listener, ws) = self.bind_optional("listen_ws", config.listen_ws, None)?.unzip();
-        // An upgrade must not stop a node because of a port that its configuration never mentioned.
-        let fallback = (!config.is_listen_http_set).then_some("listen_admin serves the same routes");
-        let (http_listener, http) = self.bind_optional("listen_http", config.listen_http, fallback)?.unzip();
+        let (http_listener, http) = self.bind_optional("listen_http", config.listen_http, None)?.unzip();
         let fallback = (!config.is_listen_sqs_set).then_some("the SQS API is off; choose an address with --listen-sqs");
         let (sqs_listener, sqs) = self.bind_optional("listen_sqs", config.listen_sqs, fallback)?.unzip();
         let fallback = (!config.is_listen_amqp_set).then_some("AMQP is off; choose an address with --listen-amqp");

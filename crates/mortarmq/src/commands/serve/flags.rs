@@ -30,7 +30,7 @@ impl Flags {
         self.set_loopback("listen_admin", "127.0.0.1:7190");
         self.set_loopback("listen_ws", "off");
 
-        // Override these keys only if they are set: a node starts without a default address that is in use.
+        // Override these keys only if they are set: a node starts without a default address of SQS or AMQP that is in use.
         for (key, port) in OPTIONAL_LISTENERS {
             if self.is_set(key, file) {
                 self.set_loopback(key, &format!("127.0.0.1:{port}"));

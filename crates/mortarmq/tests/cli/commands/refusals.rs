@@ -174,6 +174,7 @@ fn a_wrong_or_occupied_address_or_directory_names_the_flag_to_change() {
         "--dev",
         "--disk-reserve-bytes=0",
         "--listen-admin=127.0.0.1:0",
+        "--listen-http=off",
         "--listen-client",
         client,
         "--data-dir",

@@ -10,7 +10,7 @@ use std::time::Duration;
 use mortarmq_testbed::cluster::Reservation;
 use rustix::process::{Pid, Signal, kill_process};
 
-use crate::support::{Broker, Done, free_port, mortarmq, run, run_with};
+use crate::support::{Broker, Done, free_port, mortarmq, run, run_with, wait_for};
 
 /// A process that is stopped with SIGTERM on drop, and the lines that it printed before `ready`.
 struct Started(Child, String);
@@ -47,6 +47,19 @@ fn a_port_in_use_fails_the_start_before_anything_is_written() {
     );
     assert!(done.code == Some(1) && done.stderr.contains("listen_admin"), "{done:?}");
     assert_eq!(folder.path().read_dir().unwrap().count(), 0);
+}
+
+#[test]
+fn the_default_http_port_in_use_fails_the_start() {
+    // If this fails, another program has the port.
+    let (folder, _taken) = (tempfile::tempdir().unwrap(), TcpListener::bind("127.0.0.1:7191"));
+    let mut command = serve(folder.path(), "127.0.0.1:0");
+    command.env_remove("MORTARMQ_LISTEN_HTTP").arg("--stop-on-eof").stdin(Stdio::piped()).stderr(Stdio::piped());
+
+    let mut node = command.spawn().unwrap();
+    wait_for(Duration::from_secs(20), || node.try_wait().unwrap());
+    let done = Done::of(node.wait_with_output().unwrap());
+    assert!(done.code == Some(1) && done.stderr.contains("listen_http"), "{done:?}");
 }
 
 #[test]

@@ -24,7 +24,8 @@ pub(crate) fn start(data_dir: &Path) -> Running {
 /// The configuration that `start` uses, plus extra flags.
 pub(crate) fn config(data_dir: &Path, more: &[(&str, &str)]) -> Config {
     let data_dir = data_dir.to_str().expect("a temporary folder has a plain name");
-    let mut flags = vec![("data-dir", data_dir), ("listen-client", "127.0.0.1:0"), ("listen-admin", "127.0.0.1:0")];
+    let mut flags = vec![("data-dir", data_dir)];
+    flags.extend(["listen-client", "listen-admin", "listen-http"].map(|key| (key, "127.0.0.1:0")));
     flags.extend_from_slice(more);
     let flags = flags.into_iter().map(|(key, value)| (key.to_owned(), value.to_owned()));
     Config::load(None, [], flags).expect("a good configuration").0
