@@ -77,7 +77,7 @@ pub struct Config {
     pub amqp: mortarmq_amqp::Options,
     /// The hosts that the HTTP API accepts besides loopback when no credentials are required.
     pub http_allowed_hosts: Vec<String>,
-    /// Whether the node requires no credentials and still serves any address and any host.
+    /// Whether the node requires no credentials and still serves any address.
     pub allow_anonymous: bool,
     /// The limits on requests in flight.
     pub limits: mortarmq_service::Limits,

@@ -18,17 +18,21 @@ pub(crate) struct HostCheck {
     access: Access,
     /// The hosts that are accepted in addition to loopback.
     allowed: Arc<[String]>,
-    allows_any: bool,
+    scope: HostScope,
+}
+
+/// The hosts that need not be listed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum HostScope {
+    Loopback,
+    /// Also every address, and every name without a dot, such as a container's. No web page can have rebound those.
+    Network,
+    Any,
 }
 
 impl HostCheck {
-    pub(crate) fn new(access: &Access, allowed: &[String]) -> Self {
-        Self { access: access.clone(), allowed: allowed.into(), allows_any: false }
-    }
-
-    /// Turns the check off if `allows_any`, for a node that is open on purpose.
-    pub(crate) fn or_any(self, allows_any: bool) -> Self {
-        Self { allows_any, ..self }
+    pub(crate) fn new(access: &Access, allowed: &[String], scope: HostScope) -> Self {
+        Self { access: access.clone(), allowed: allowed.into(), scope }
     }
 
     /// Rejects a request for a foreign host. Health probes are exempt, as they are from authentication, and so is a request
@@ -48,7 +52,7 @@ impl HostCheck {
 
     /// The first host that a request names and this node does not serve.
     pub(crate) fn foreign_host<'a>(&self, headers: &'a HeaderMap, target: &'a Uri) -> Option<&'a [u8]> {
-        if self.allows_any || !self.access.is_open() {
+        if self.scope == HostScope::Any || !self.access.is_open() {
             return None;
         }
         let in_headers = headers.get_all(HOST).into_iter().map(|value| value.as_bytes());
@@ -64,10 +68,12 @@ impl HostCheck {
 
         let Ok(authority) = Authority::try_from(authority) else { return false };
         let host = authority.host().trim_end_matches('.');
-        let is_loopback =
-            host.trim_matches(['[', ']']).parse::<IpAddr>().is_ok_and(|address| address.to_canonical().is_loopback());
+        let is_in_scope = match host.trim_matches(['[', ']']).parse::<IpAddr>() {
+            Ok(address) => address.to_canonical().is_loopback() || self.scope == HostScope::Network,
+            Err(_) => !authority.host().contains('.') && self.scope == HostScope::Network,
+        };
         let mut names = self.allowed.iter().map(|name| name.trim_end_matches('.')).chain(["localhost"]);
-        is_loopback || names.any(|name| name.eq_ignore_ascii_case(host))
+        is_in_scope || names.any(|name| name.eq_ignore_ascii_case(host))
     }
 }
 
@@ -80,11 +86,15 @@ pub(crate) fn read(text: &str) -> Option<Vec<String>> {
 
 #[cfg(test)]
 mod tests {
-    use super::{Access, HostCheck, read};
+    use super::{Access, HostCheck, HostScope, read};
 
     #[test]
     fn only_loopback_and_listed_hosts_are_allowed() {
-        let check = HostCheck::new(&Access::default(), &read(r#"["Queue.example", "[fd00::1]"]"#).expect("valid"));
+        let check = HostCheck::new(
+            &Access::default(),
+            &read(r#"["Queue.example", "[fd00::1]"]"#).expect("valid"),
+            HostScope::Loopback,
+        );
         for host in ["LOCALHOST.:1", "127.8.0.1", "[::1]:80", "[::ffff:127.0.0.1]", "queue.example:1", "[fd00::1]:1"] {
             assert!(check.allows(host.as_bytes()), "{host}");
         }

@@ -302,8 +302,8 @@ pub const KEYS: &[Key] = &[
         "allow_anonymous",
         Kind::Flag,
         "false",
-        "Without credentials, listen on all interfaces and accept any `Host`, so that anyone who reaches the node has full \
-         access; for trials in a container",
+        "Without credentials, listen on all interfaces, so that anyone who reaches the node has full access; \
+         for trials in a container",
     ),
     ready("metrics_enabled", Kind::Flag, "true", "Export Prometheus metrics at `/metrics`"),
     ready("metrics_per_partition", Kind::Flag, "true", "Include the series that have a `partition` label"),

@@ -9,7 +9,7 @@ use tokio::sync::{Semaphore, mpsc};
 
 use super::{Addresses, Process, StartError};
 use crate::admin::handle::{self, AdminHandle};
-use crate::admin::hosts::HostCheck;
+use crate::admin::hosts::{HostCheck, HostScope};
 use crate::admin::listener::AdminListener;
 use crate::admin::serve::{self, HttpServer, Routes};
 use crate::admin::sqs::SqsHandle;
@@ -130,7 +130,7 @@ impl Listeners<'_> {
                 config.sqs.clone(),
             ))),
             // The API checks the host itself, because the rule depends on the method and the signature.
-            hosts: self.hosts().or_any(true),
+            hosts: HostCheck::new(shared.queue.access(), &[], HostScope::Any),
             // Only the body tells whether a request is a long poll.
             is_long_running: |_| true,
             stopping: shared.stop.subscribe(),
@@ -165,7 +165,8 @@ impl Listeners<'_> {
 
     fn hosts(&self) -> HostCheck {
         let Self { process, config, .. } = self;
-        HostCheck::new(process.shared.queue.access(), &config.http_allowed_hosts).or_any(config.allow_anonymous)
+        let scope = if config.allow_anonymous { HostScope::Network } else { HostScope::Loopback };
+        HostCheck::new(process.shared.queue.access(), &config.http_allowed_hosts, scope)
     }
 
     fn serve(&self, server: HttpServer, socket: TcpListener, kind: ListenerKind) {

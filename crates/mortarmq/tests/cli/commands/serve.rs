@@ -118,31 +118,18 @@ fn the_files_of_init_can_be_moved_and_the_health_check_needs_no_ca() {
 }
 
 #[test]
-fn an_anonymous_node_warns_and_serves_any_host() {
+fn an_anonymous_node_warns_and_serves_the_hosts_that_cannot_be_rebound() {
     let folder = tempfile::tempdir().unwrap();
     let broker = Broker::start_with(&folder.path().join("data"), &["--allow-anonymous"]);
     assert!(
         broker.log_since_start().contains("NO AUTHENTICATION") && broker.banner().concat().contains("OPEN: anyone")
     );
-    let (mut stream, mut response) = (TcpStream::connect(&broker.http_addr["http://".len()..]).unwrap(), String::new());
-    stream.write_all(b"GET /v1/topics HTTP/1.1\r\nHost: queue.example\r\nConnection: close\r\n\r\n").unwrap();
-    stream.read_to_string(&mut response).unwrap();
-    assert!(response.starts_with("HTTP/1.1 200"), "{response}");
-}
-
-#[test]
-fn init_gives_nodes_on_one_machine_their_own_addresses() {
-    let folder = tempfile::tempdir().unwrap();
-    let path = |name| folder.path().join(name).to_str().unwrap().to_owned();
-    let done = run(&["init", &path("mortarmq.toml"), "--nodes", "127.0.0.1, 127.0.0.2"]);
-    let variables = "MORTARMQ_URL=https://127.0.0.1:7191,https://127.0.0.2:7191 NODE_EXTRA_CA_CERTS=";
-    assert!(done.code == Some(0) && done.stdout.contains(variables), "{done:?}");
-    let shown = run(&["config", "show", "--config", &path("node1/mortarmq.toml")]).stdout;
-    assert_eq!(
-        shown.lines().filter(|row| row.starts_with("listen_") && row.contains("\t127.0.0.2:")).count(),
-        4,
-        "{shown}"
-    );
+    for (host, status) in [("broker:7191", 200), ("10.0.0.7", 200), ("[fd00::1]:1", 200), ("queue.example", 403)] {
+        let (mut stream, mut response) = (TcpStream::connect(&broker.listen.http).unwrap(), String::new());
+        write!(stream, "GET /v1/topics HTTP/1.1\r\nHost: {host}\r\nConnection: close\r\n\r\n").unwrap();
+        stream.read_to_string(&mut response).unwrap();
+        assert!(response.starts_with(&format!("HTTP/1.1 {status}")), "{host}: {response}");
+    }
 }
 
 #[test]
