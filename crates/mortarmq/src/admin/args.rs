@@ -52,6 +52,10 @@ impl AdminArgs {
             let what = format!("{} requires a CA to verify the certificate", self.admin);
             return Err(Failure::arguments(what, "pass the broker's CA: --tls-ca FILE      (or --tls-ca system)"));
         }
+        if self.admin.contains("http://") && self.tls.is_given() {
+            let what = format!("a CA is set, but {} has no TLS, so the token would be sent in clear text", self.admin);
+            return Err(Failure::arguments(what, "use https://, or remove --tls-ca and MORTARMQ_TLS_CA"));
+        }
         let scheme = if self.tls.is_given() { "https://" } else { "http://" };
         let complete =
             |address: &str| if address.contains("://") { address.to_owned() } else { format!("{scheme}{address}") };
@@ -134,9 +138,9 @@ mod tests {
         for text in ["127.0.0.1:7190", "https://127.0.0.1:7190", "https://127.0.0.1:7190/"] {
             assert_eq!(bases(text, &["--tls-ca", "ca.pem"]).unwrap(), "https://127.0.0.1:7190");
         }
-        assert_eq!(bases("http://a:1", &["--tls-ca", "ca.pem"]).unwrap(), "http://a:1");
-        let several = bases("a, http://b/mq/, https://c:1, ::1", &["--tls-ca", "ca.pem"]);
-        assert_eq!(several.unwrap(), "https://a:7190 http://b/mq https://c:1 https://[::1]:7190");
+        assert_eq!(bases("a, HTTP://b:1", &["--tls-ca", "ca.pem"]), None);
+        let several = bases("a, https://b/mq/, https://c:1, ::1", &["--tls-ca", "ca.pem"]);
+        assert_eq!(several.unwrap(), "https://a:7190 https://b/mq https://c:1 https://[::1]:7190");
         for text in ["", "a b", "a,", "https://127.0.0.1:7190", "ftp://host"] {
             assert_eq!(bases(text, &[]), None, "{text}");
         }

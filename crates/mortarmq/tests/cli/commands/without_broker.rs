@@ -114,6 +114,7 @@ fn serve_refuses_settings_that_it_does_not_know_or_have() {
     let cases: &[(&[&str], &str)] = &[
         (&["serve", "--listen-client", "0.0.0.0:7188"], "without credentials"),
         (&["serve", "--node-id", "many"], "node_id"),
+        (&["topics", "describe", "t", "--admin", "http://127.0.0.1:1", "--tls-ca", "system"], "clear text"),
         (&["serve", "--peers", r#"[{"id":7,"peer":"a:1","client":"a:2"}]"#], "node_id 0 is not in the list"),
         (&["serve", "--config", "no-such-file.toml"], "no-such-file.toml"),
         (&["serve", "--config", broken], &cannot_parse),

@@ -147,11 +147,7 @@ fn a_command_that_trusts_another_ca_or_speaks_no_tls_is_told_what_to_do() {
         (&["broker", "status"], &[("MORTARMQ_TLS_CA", other_ca)], "it was not issued by a trusted CA"),
         (&["topics", "list"], &[], "--tls-ca"),
         (&["broker", "status"], &[], "this address requires TLS"),
-        (
-            &["broker", "status"],
-            &[("MORTARMQ_ADMIN", &http), ("MORTARMQ_TLS_CA", &begun.ca())],
-            "this address requires TLS",
-        ),
+        (&["broker", "status"], &[("MORTARMQ_ADMIN", &http), ("MORTARMQ_TLS_CA", &begun.ca())], "use https://"),
         (&["broker", "status"], &[("MORTARMQ_ADMIN", &http)], "pass the broker's CA with --tls-ca FILE"),
         (&["broker", "status"], &[("MORTARMQ_ADMIN", https)], "--tls-ca FILE"),
         (&["broker", "status"], &[("MORTARMQ_TLS_CA", "/no/such.pem")], "/no/such.pem"),
