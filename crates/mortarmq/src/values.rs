@@ -12,7 +12,7 @@ use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 
 use crate::errors::Failure;
-use crate::output::{YEAR_10000_MS, utc, warn};
+use crate::output::{YEAR_10000_MS, utc};
 
 /// Restricts a parser of durations or sizes to a range.
 pub(crate) fn within<T: TryFrom<u64>>(
@@ -32,16 +32,9 @@ pub(crate) fn period(text: &str) -> Result<Duration, String> {
     if period.is_zero() { Err("expected a duration above 0".to_owned()) } else { Ok(period) }
 }
 
-/// Warns of each duration whose unit is neither in its value nor in the name of its flag, as it was typed in `words`.
-///
-/// A flag's value name gives the unit of a plain number: milliseconds for `MS`, and seconds for `DURATION`.
-pub(crate) fn warn_of_missing_units(command: &Command, flags: &ArgMatches, words: &[OsString]) {
-    for argument in command.get_arguments() {
-        let to_duration = match argument.get_value_names().unwrap_or_default() {
-            [name] if name == "MS" => Duration::from_millis,
-            [name] if name == "DURATION" => Duration::from_secs,
-            _ => continue,
-        };
+/// Refuses a plain number of milliseconds, which is easily taken for seconds, unless the flag names that unit as it was typed in `words`.
+pub(crate) fn require_units(command: &Command, flags: &ArgMatches, words: &[OsString]) -> Result<(), Failure> {
+    for argument in command.get_arguments().filter(|it| it.get_value_names().is_some_and(|names| names == ["MS"])) {
         let text = flags.get_raw(argument.get_id().as_str()).and_then(|mut values| values.next()?.to_str());
         let Some(Ok(number @ 1..)) = text.map(|text| text.trim().parse::<u64>()) else { continue };
 
@@ -49,10 +42,11 @@ pub(crate) fn warn_of_missing_units(command: &Command, flags: &ArgMatches, words
         let aliases = argument.get_all_aliases().unwrap_or_default();
         let name = typed.find(|name| aliases.contains(name)).or(argument.get_long()).unwrap_or_default();
         if !name.ends_with("-ms") {
-            let meaning = humantime::format_duration(to_duration(number));
-            warn(format_args!("--{name} {number} has no unit, so it means {meaning}; add ms, s, m, h or d"));
+            let remedy = format!("add ms, s, m, h or d, as in --{name} {number}ms");
+            return Err(Failure::arguments(format!("--{name} {number} has no unit"), remedy));
         }
     }
+    Ok(())
 }
 
 /// Parses a token. No token contains whitespace, but a file or a Windows line ending may have added some.

@@ -40,7 +40,7 @@ pub(crate) struct Args {
     /// Topic name; omit it with --exchange
     #[arg(required_unless_present = "exchange")]
     topic: Option<String>,
-    /// Message value, or `-` to read it from stdin; {n} is replaced by the message number, from 1
+    /// Message value, or `-` to read it from stdin; with --count, {n} is replaced by the message number, from 1
     value: Option<String>,
     /// Publish to this exchange, which copies each message into the topics whose bindings match
     #[arg(long, value_name = "NAME", conflicts_with = "partition", value_parser = super::exchanges::parse_name)]
@@ -76,9 +76,9 @@ pub(crate) struct Args {
     /// Priority from 0 to 255, capped at the topic's max_priority; higher ones are delivered first
     #[arg(long, value_name = "N")]
     priority: Option<u8>,
-    /// Number of messages to publish
-    #[arg(long, short = 'n', value_name = "N", default_value_t = 1)]
-    count: u64,
+    /// Number of messages to publish; one by default
+    #[arg(long, short = 'n', value_name = "N")]
+    count: Option<u64>,
     /// Publish rate in messages per second
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     rate: Option<u32>,
@@ -94,7 +94,7 @@ pub(crate) struct Args {
     /// Drop a message still waiting for delivery this long after publishing
     #[arg(long, value_name = "MS", value_parser = within::<u64>(units::milliseconds, 0..=AGE_MAX_MS))]
     ttl: Option<u64>,
-    /// Store at most one message with this key per idempotency window; {n} works as in VALUE, and different messages need it
+    /// Store at most one message with this key per idempotency window; {n} works as in VALUE, also with --lines, and different messages need it
     #[arg(long, value_name = "KEY")]
     idempotency_key: Option<String>,
     /// Exit with 3 if the broker confirms nothing for this long
@@ -140,7 +140,7 @@ impl Tally {
         match result {
             // Finish last: a header without rows above an error would look like an empty result.
             Ok(()) => rows.finish(),
-            Err(failure) if args.lines || args.count > 1 => Err(failure.with_cause(|cause| {
+            Err(failure) if args.lines || args.count() > 1 => Err(failure.with_cause(|cause| {
                 format!("{}; messages stored: {stored}", cause.replace("nothing was stored", "not stored"))
             })),
             Err(failure) => Err(failure),
@@ -150,20 +150,17 @@ impl Tally {
 
 /// Publishes all messages and prints the position of each.
 pub(crate) fn run(args: Args) -> Result<(), Failure> {
+    if let Some((delay_ms, ttl_ms @ 1..)) = args.delay.zip(args.ttl)
+        && ttl_ms <= delay_ms
+    {
+        let what = "--ttl counts from the publish, so the message would expire before --delay has passed";
+        return Err(Failure::arguments(what, format!("add the delay: --ttl {}ms", delay_ms + ttl_ms)));
+    }
     if let Some(exchange) = args.exchange.clone() {
         return exchange::run(args, &exchange);
     }
 
     let source = Source::new(&args)?;
-    if let Some((delay_ms, ttl_ms @ 1..)) = args.delay.zip(args.ttl)
-        && ttl_ms <= delay_ms
-    {
-        warn(format_args!(
-            "--ttl ({ttl_ms} ms) counts from the publish and is not longer than --delay ({delay_ms} ms), so the message \
-             expires and is never delivered"
-        ));
-    }
-
     session::warn_on_stderr();
     session::block_on(publish(&args, source))
 }
@@ -223,7 +220,7 @@ async fn confirm_all(
     rows: &mut Rows,
     tally: &mut Tally,
 ) -> Result<(), Failure> {
-    let progress = Progress::beside_rows("messages", (!args.lines).then_some(args.count));
+    let progress = Progress::beside_rows("messages", (!args.lines).then_some(args.count()));
     let mut first_error = None;
     while let Some((number, receipt, _memory)) = in_flight.recv().await {
         match patiently(args.timeout, receipt).await.map_err(|failure| args.at(number, failure))? {
@@ -286,13 +283,18 @@ impl Args {
         self.topic.as_deref().expect("clap requires a topic without --exchange")
     }
 
+    fn count(&self) -> u64 {
+        self.count.unwrap_or(1)
+    }
+
     fn idempotency_key_of(&self, number: u64) -> Option<String> {
-        self.idempotency_key.as_ref().map(|key| key.replace("{n}", &number.to_string()))
+        let is_numbered = self.lines || self.count.is_some();
+        self.idempotency_key.clone().map(|key| if is_numbered { key.replace("{n}", &number.to_string()) } else { key })
     }
 
     /// Names the message that a failure is about, if there are several.
     fn at(&self, number: u64, failure: Failure) -> Failure {
-        match (self.lines, self.count) {
+        match (self.lines, self.count()) {
             (true, _) => failure.with_cause(|cause| format!("line {number}: {cause}")),
             (false, 2..) => failure.with_cause(|cause| format!("message {number}: {cause}")),
             (false, _) => failure,

@@ -24,7 +24,7 @@ pub(crate) fn parse() -> Result<Cli, Failure> {
     let given = root.clone().get_matches_from(&words);
     let (path, flags) = leaf(&given);
     let command = subcommand(&declared, &path);
-    crate::values::warn_of_missing_units(command, flags, &words);
+    crate::values::require_units(command, flags, &words)?;
 
     let used = used_listeners(command, &path, flags);
     if used.is_empty() {

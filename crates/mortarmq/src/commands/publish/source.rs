@@ -41,7 +41,7 @@ impl Source {
         }
         let text = args.value.clone().filter(|value| value != "-");
         let has_input = args.file.is_some() || args.value.as_deref() == Some("-");
-        let numbers = 1..=args.count;
+        let numbers = 1..=args.count();
         let source = match text {
             Some(_) if args.lines => {
                 return Err(Failure::arguments(
@@ -49,7 +49,7 @@ impl Source {
                     "omit one of them",
                 ));
             }
-            Some(text) if !args.raw => Self(Box::new(
+            Some(text) if !args.raw && args.count.is_some() => Self(Box::new(
                 numbers.map(move |n| Ok((None, filled(text.replace("{n}", &n.to_string()).into(), size)))),
             )),
             None if args.lines => lines(args)?,

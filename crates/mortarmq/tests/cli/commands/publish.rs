@@ -19,7 +19,7 @@ fn lines_from_windows_are_clean_unless_they_are_raw() {
     assert_eq!(values(&broker), "one\ntwo\n");
     broker.rows(&["pub", "orders", "--lines", "--raw", "--file", file]);
     broker.rows(&["pub", "orders", "--file", file]);
-    broker.rows(&["pub", "orders", "{n}", "--raw"]);
+    broker.rows(&["pub", "orders", "{n}"]);
     assert_eq!(values(&broker), "one\ntwo\n\u{feff}one\r\ntwo\r\n\r\n\u{feff}one\r\ntwo\r\n\r\n\n{n}\n");
     let unmarked = broker.run_with_stdin(&["pub", "orders", "--lines"], b"a\0\r\0\n\0");
     assert!(

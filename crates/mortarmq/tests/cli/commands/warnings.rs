@@ -1,8 +1,8 @@
-//! Valid requests that are probably mistakes succeed with a warning, on the command line and over HTTP.
+//! Valid requests that are probably mistakes are refused or get a warning, on the command line and over HTTP.
 
 use serde_json::json;
 
-use crate::support::Cluster;
+use crate::support::{Cluster, run};
 
 #[test]
 #[ignore = "slow"]
@@ -10,20 +10,14 @@ fn commands_warn_of_mistakes() {
     let (cluster, _) = Cluster::single();
     for (line, input, warning) in [
         ("topics create t", "", ""),
-        ("pub t x --delay 60s --ttl 5s", "", "never delivered"),
         ("pub t x --delay 5s --ttl 60s", "", ""),
         ("pub t x --delay 5s --ttl 0", "", ""),
-        ("pub t x --ttl 600", "", "--ttl 600 has no unit, so it means 600ms"),
-        ("pub t x --delay=60000", "", "--delay 60000 has no unit, so it means 1m"),
-        ("pub t x --timeout 600", "", "--timeout 600 has no unit, so it means 10m"),
         ("topics purge t", "", "has no group"),
         ("groups create t/g --tail --set retry_backoff_base_ms=1m", "", "at most 30000 ms, unless"),
         ("topics purge t", "", ""),
-        ("topics create c --parent t --delay 5000", "", "--delay 5000 has no unit, so it means 5s"),
+        ("pub t x --timeout 600", "", ""),
         ("topics create d --parent t --delay-ms 5000", "", ""),
         ("topics create s", "", ""),
-        ("schedules set s a --payload 1 --interval 3600", "", "--interval 3600 has no unit, so it means 3s 600ms"),
-        ("schedules set s a --payload 1 --interval 1h --ttl 5", "", "--ttl 5 has no unit"),
         ("schedules set s a --payload 1 --cron 0\t0\t*/2\t*\tSAT", "", "Vixie cron"),
         ("topology apply -", "[topics.s.schedules.a]\ncron = '0 9 ? * 2'\npayload = '1'", "schedule a: "),
         ("groups set t/g lease_ms=1m", "", ""),
@@ -42,6 +36,20 @@ fn commands_warn_of_mistakes() {
         let done = cluster.nodes[0].run_with_stdin(&Vec::from_iter(line.split(' ')), input.as_bytes());
         assert!(done.code == Some(0) && done.stderr.contains(warning), "{line}: {done:?}");
         assert_eq!(done.stderr.contains("warning: "), !warning.is_empty(), "{line}: {done:?}");
+    }
+}
+
+#[test]
+fn durations_that_would_be_misread_are_refused() {
+    for (line, cause) in [
+        ("pub t x --delay 60s --ttl 5s", "--ttl 65000ms"),
+        ("pub t x --ttl 600", "--ttl 600 has no unit"),
+        ("pub t x --delay=60000", "--delay 60000ms"),
+        ("topics create c --parent t --delay 5000", "--delay 5000 has no unit"),
+        ("schedules set s a --payload 1 --interval 3600", "--interval 3600 has no unit"),
+    ] {
+        let done = run(&Vec::from_iter(line.split(' ').chain(["--server", "127.0.0.1:1", "--admin", "127.0.0.1:1"])));
+        assert!(done.code == Some(2) && done.stderr.contains(cause), "{line}: {done:?}");
     }
 }
 

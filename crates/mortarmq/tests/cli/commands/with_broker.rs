@@ -190,8 +190,8 @@ fn p4_delayed_messages_come_in_time_over_a_kill_and_expired_ones_are_counted() {
     let (_folder, mut broker) = broker();
     broker.rows(&["topics", "create", "orders", "--partitions", "1", "--set", "ttl_ms=600000"]);
     let published = std::time::Instant::now();
-    broker.rows(&["pub", "orders", "later", "--delay", "4000"]);
-    broker.rows(&["pub", "orders", "stale", "--ttl", "1"]);
+    broker.rows(&["pub", "orders", "later", "--delay", "4s"]);
+    broker.rows(&["pub", "orders", "stale", "--ttl", "1ms"]);
     broker.rows(&["pub", "orders", "now"]);
     broker.kill();
     broker.restart();
