@@ -213,7 +213,7 @@ def test_others_may_publish(call: Callable[..., Response], channel: Any, locked:
     "command",
     [
         "sub {} --group default --count 1 --timeout 5s",
-        "sub $dlq.{} --group new --count 1 --timeout 5s",
+        "sub $dlq.{} --group new --ack --count 1 --timeout 5s",
         "peek {}",
         "peek $dlq.{}",
         "dlq peek {}",
@@ -228,7 +228,7 @@ def test_commands_refuse_others(secured: Node, locked: str, command: str) -> Non
 
 
 def test_owner_consumes_its_dead_letters(secured: Node, locked: str) -> None:
-    rows = secured.rows("sub", f"$dlq.{locked}", "--group", "new", "--count", "1", "--token", token("owner"))
+    rows = secured.rows("sub", f"$dlq.{locked}", "--ack", "--group", "new", "--count", "1", "--token", token("owner"))
     assert SECRET in json.dumps(rows)
 
 

@@ -28,7 +28,7 @@ def test_an_sqs_message_is_consumed_over_http(node, create_json):
 def test_an_sqs_message_is_consumed_over_the_wire(node, create_json):
     queue = create_json(fifo=True)
     queue.fill(["a", "b"], MessageGroupId="anna")
-    rows = node.rows("sub", queue.name, "--group", "default", "--count", "2")
+    rows = node.rows("sub", queue.name, "--ack", "--group", "default", "--count", "2")
     assert [(row["key"], row["value"]) for row in rows] == [("anna", "a"), ("anna", "b")]
     assert node.balance(queue.name) == {"produced": 2, "delivered": 2}
 

@@ -9,6 +9,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use mortarmq_amqp::message::Contents;
 use mortarmq_client::{Client, ClientError, Consumer, ConsumerOptions, Delivery, PullOptions, StartPolicy};
+use rustix::fs::FileType;
 use tokio::time::Instant;
 
 use crate::errors::Failure;
@@ -18,8 +19,8 @@ use crate::settings::{self, Setting};
 
 /// Consume messages from a topic
 ///
-/// By default, a message is acked as soon as it is printed, even if the reader of the pipe never processes it. To ack
-/// only what was processed, use --exec or --pipe. On exit, unsettled messages are released. Columns: partition, sequence,
+/// A message is acked as soon as it is printed. Into a pipe, that needs --ack, because its reader may never process the
+/// message. To ack only what was processed, use --exec or --pipe. On exit, unsettled messages are released. Columns: partition, sequence,
 /// delivery_id, attempt, cause, key, value. In a topic with priorities, the partition is the priority, and a terminal and --json
 /// also show it under that name.
 ///
@@ -59,8 +60,11 @@ pub(crate) struct Args {
     /// Exit after waiting this long for a message; with 1 if --count was not reached
     #[arg(long, value_name = "DURATION", value_parser = crate::values::period)]
     timeout: Option<Duration>,
+    /// Ack what is printed even into a pipe
+    #[arg(long, conflicts_with_all = ["no_ack", "exec", "pipe", "workers"])]
+    ack: bool,
     /// Print without acking; later messages with the same key stay blocked
-    #[arg(long, conflicts_with_all = ["exec", "pipe"])]
+    #[arg(long, conflicts_with_all = ["exec", "pipe", "workers"])]
     no_ack: bool,
     /// Run this shell command for each message, and ack only if it succeeds
     #[arg(long, value_name = "CMD")]
@@ -92,6 +96,13 @@ pub(crate) fn run(args: &Args) -> Result<(), Failure> {
         ));
     };
 
+    if !(args.ack || args.no_ack || args.exec.is_some() || args.pipe.is_some()) && prints_into_pipe() {
+        return Err(Failure::arguments(
+            "the output is a pipe, whose reader could fail after its messages are acked",
+            "run the reader with --exec or --pipe, or pass --ack or --no-ack",
+        ));
+    }
+
     settings::warn_of_conflicts(&args.settings, &serde_json::Map::new());
     args.exec.as_deref().map_or(Ok(()), exec::check_syntax)?;
     session::warn_on_stderr();
@@ -105,6 +116,12 @@ pub(crate) fn run(args: &Args) -> Result<(), Failure> {
             () = stop.wanted() => Ok(()),
         }
     })
+}
+
+/// Node.js and others give a child a socket in place of a pipe.
+fn prints_into_pipe() -> bool {
+    let kind = rustix::fs::fstat(std::io::stdout()).map(|found| FileType::from_raw_mode(found.st_mode));
+    matches!(kind, Ok(FileType::Fifo | FileType::Socket))
 }
 
 async fn subscribe(args: &Args, group: &str) -> Result<(Client, Consumer, Messages), Failure> {

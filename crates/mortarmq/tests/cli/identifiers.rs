@@ -193,7 +193,7 @@ fn in_a_further_shard(data: &Path) -> Broker {
         broker.rows(&["topics", "create", name, "--partitions", "1"]);
     }
     broker.rows(&["pub", "a", "x", "--count", "1000"]);
-    broker.rows(&["sub", "a", "--group", "g", "--count", "100"]);
+    broker.rows(&["sub", "a", "--ack", "--group", "g", "--count", "100"]);
 
     broker.rows(&["shards", "add"]);
     let broker = with_queues(broker);

@@ -92,7 +92,7 @@ fn setting_given_twice() {
         "topics set jobs ttl_ms=1h ttl_ms=unset",
         "groups create jobs/new --set order=key --set order=none",
         "groups set jobs/default max_attempts=1 max_attempts=2",
-        "sub jobs -g new --timeout 20s --set lease_ms=5s --set lease_ms=6s",
+        "sub jobs -g new --ack --timeout 20s --set lease_ms=5s --set lease_ms=6s",
         "defaults set lease_ms=5s lease_ms=6s",
     ] {
         assert_fails(&run(command), 2, "is given twice");

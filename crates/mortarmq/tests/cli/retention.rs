@@ -74,7 +74,7 @@ fn p4_p9_files_of_what_is_beyond_retention_bytes_go_and_the_books_balance_over_a
     assert!(broker.rows(&["topics", "describe", "orders"]).contains("retention_bytes\t2097152\n"));
     // A group consumes some messages and disconnects.
     publish(&broker, 10);
-    assert_eq!(broker.rows(&["sub", "orders", "-g", "billing", "--count", "10"]).lines().count(), 10);
+    assert_eq!(broker.rows(&["sub", "orders", "--ack", "-g", "billing", "--count", "10"]).lines().count(), 10);
     publish(&broker, 6000);
     wait_for(LONG, || (kept(&broker).2 < KEEP_BYTES + (KEEP_BYTES >> 4)).then_some(()));
     publish(&broker, 1000);
@@ -105,7 +105,7 @@ fn p4_p9_files_of_what_is_beyond_retention_bytes_go_and_the_books_balance_over_a
     assert!(metrics.contains(&dropped), "no {dropped:?}");
     // All retained messages are delivered. Tracing a removed message explains that retention removed it.
     let (first, last, _) = kept(&broker);
-    let rows = broker.rows(&["sub", "orders", "-g", "audit", "--count", &(last + 1 - first).to_string()]);
+    let rows = broker.rows(&["sub", "orders", "--ack", "-g", "audit", "--count", &(last + 1 - first).to_string()]);
     assert_eq!(rows.lines().count() as u64, last + 1 - first);
     let traced = broker.run(&["trace", "orders", "0", "1"]);
     assert!(traced.stdout.contains("record removed by retention: this partition starts at sequence"), "{traced:?}");
@@ -147,7 +147,7 @@ fn p4_unfinished_work_survives_a_month() {
 
     broker.rows(&["dlq", "redrive", "failed"]);
     for (topic, group) in [("failed", "default"), ("http", "default"), ("target", "default"), ("wire", "billing")] {
-        assert_eq!(broker.rows(&["sub", topic, "-g", group, "--count", "1", "--raw"]), "job\n", "{topic}");
+        assert_eq!(broker.rows(&["sub", topic, "--ack", "-g", group, "--count", "1", "--raw"]), "job\n", "{topic}");
     }
     for topic in ["sqs", "task"] {
         broker.rows(&["topics", "set", topic, "retention_ms=7d"]);
@@ -177,7 +177,7 @@ fn leave_work(broker: &Broker) {
     );
     sqs::call(broker, "CreateQueue", json!({"QueueName": "amazon"}));
 
-    broker.rows(&["sub", "wire", "-g", "billing", "--timeout", "100ms"]);
+    broker.rows(&["sub", "wire", "--ack", "-g", "billing", "--timeout", "100ms"]);
     broker.rows(&["groups", "create", "unread/declared"]);
     for topic in ["http", "explicit"] {
         api.topic(topic).consume("").expect(204);

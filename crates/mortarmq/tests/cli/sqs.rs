@@ -53,7 +53,10 @@ fn move_task_includes_redriven_message() {
     broker.rows(&["dlq", "redrive", "dead"]);
     call(&broker, "StartMessageMoveTask", json!({"SourceArn": arn("dead"), "DestinationArn": arn("jobs")}));
 
-    assert_eq!(broker.rows(&["sub", "jobs", "-g", "default", "--count", "1", "--timeout", "30s", "--raw"]), "job\n");
+    assert_eq!(
+        broker.rows(&["sub", "jobs", "--ack", "-g", "default", "--count", "1", "--timeout", "30s", "--raw"]),
+        "job\n"
+    );
 }
 
 #[test]
@@ -178,7 +181,7 @@ fn a_message_from_sqs_reaches_consumers_of_the_other_protocols() {
         json!({}),
         "the HTTP consumer has the lease"
     );
-    let row = broker.rows(&["sub", "jobs", "--group", "audit", "--count", "1"]);
+    let row = broker.rows(&["sub", "jobs", "--ack", "--group", "audit", "--count", "1"]);
     assert!(row.ends_with("\tg\t[1]\n"), "{row:?}");
 }
 

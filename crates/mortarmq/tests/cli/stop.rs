@@ -165,7 +165,7 @@ fn every_line_of_a_json_log_is_one_object() {
     let mut broker = Broker::start_with(&folder.path().join("data"), &flags);
     broker.rows(&["topics", "create", "orders"]);
     broker.rows(&["pub", "orders", "two\nlines", "--count", "10"]);
-    broker.rows(&["sub", "orders", "--group", "g", "--count", "5"]);
+    broker.rows(&["sub", "orders", "--ack", "--group", "g", "--count", "5"]);
     broker.signal(Signal::HUP);
     wait_for(Duration::from_secs(20), || broker.log_since_start().contains("SIGHUP").then_some(()));
     assert_eq!(broker.stop(), Some(0));

@@ -28,7 +28,7 @@ fn restore(source: &str, target: &str) -> Done {
 
 /// The numbers that the load has published, as a node has them.
 fn numbers(broker: &Broker) -> BTreeSet<u64> {
-    let rows = broker.rows(&["sub", "load", "--group", "audit", "--timeout", "1s"]);
+    let rows = broker.rows(&["sub", "load", "--ack", "--group", "audit", "--timeout", "1s"]);
     let number = |row: &str| id_of(row.rsplit('\t').next()?.as_bytes())?.parse().ok();
     rows.lines().map(|row| number(row).expect("a number")).collect()
 }
@@ -167,7 +167,7 @@ fn create_topics_to_damage(broker: &Broker) -> Vec<String> {
     for topic in &topics {
         broker.rows(&["topics", "create", topic, "--partitions", "1"]);
         broker.rows(&["pub", topic, "m{n}", "--count", "3"]);
-        broker.rows(&["sub", topic, "--group", "earlier", "--count", "3"]);
+        broker.rows(&["sub", topic, "--ack", "--group", "earlier", "--count", "3"]);
     }
     topics
 }
@@ -205,6 +205,7 @@ fn assert_salvaged(broker: &Broker, topics: &[String]) {
         let rows = broker.rows(&[
             "sub",
             topic,
+            "--ack",
             "--group",
             "later",
             "--count",

@@ -176,7 +176,7 @@ fn the_routes_of_work_queue_tools_remove_nodes_and_cancel_a_removal() {
     let removed = machines.http(first).topic("orders");
     removed.produce("", "x").expect_refused(503, "this node was removed");
     removed.get("/consume").expect_refused(503, "this node was removed");
-    for command in [&["pub", "orders", "x"][..], &["sub", "orders", "--group", "billing"]] {
+    for command in [&["pub", "orders", "x"][..], &["sub", "orders", "--ack", "--group", "billing"]] {
         let log = machines.path(command[0]);
         let stderr = std::fs::File::create(&log).expect("created");
         let mut child = machines.nodes[first].command(command).stderr(stderr).spawn().expect("it runs");

@@ -260,7 +260,7 @@ fn what_init_writes_for_three_machines_is_a_cluster_over_tls() {
     wait_for(LONG, || (ask(&nodes[2], &["topics", "create", "orders"]).code == Some(0)).then_some(()));
     let sent = ask(&nodes[1], &["pub", "orders", "hello"]);
     assert_eq!(sent.code, Some(0), "{}", sent.stderr);
-    let got = ask(&nodes[2], &["sub", "orders", "--group", "g", "--count", "1"]);
+    let got = ask(&nodes[2], &["sub", "orders", "--ack", "--group", "g", "--count", "1"]);
     assert!(got.code == Some(0) && got.stdout.trim_end().ends_with("hello"), "{} {}", got.stdout, got.stderr);
     // A running node would re-create its directory for pending writes.
     drop(nodes);

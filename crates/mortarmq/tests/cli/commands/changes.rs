@@ -23,7 +23,7 @@ fn p4_settings_change_under_load_hold_after_a_crash_and_are_refused_by_name() {
     let (_folder, mut broker) = broker();
     broker.rows(&["topics", "create", "orders", "--partitions", "1"]);
     let consumer = broker
-        .command(&["sub", "orders", "--group", "billing", "--count", "300"])
+        .command(&["sub", "orders", "--ack", "--group", "billing", "--count", "300"])
         .stdout(Stdio::piped())
         .stderr(Stdio::piped())
         .spawn()

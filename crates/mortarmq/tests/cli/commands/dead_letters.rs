@@ -49,7 +49,7 @@ fn p4_a_message_that_a_command_rejects_or_never_takes_is_dead_with_its_reason_al
     assert_eq!(broker.rows(&["balance", "$dlq.orders"]), "$dlq.orders\tdefault\t2\t0\t0\t0\t2\t0\n");
 
     // The dead-letter topic is consumed like any other. Settled dead letters are no longer listed.
-    let consumed = broker.rows(&["sub", "$dlq.orders", "--group", "default", "--count", "1"]);
+    let consumed = broker.rows(&["sub", "$dlq.orders", "--ack", "--group", "default", "--count", "1"]);
     assert_eq!(columns(consumed.trim_end())[5..], ["k", "bad"]);
     let left = broker.rows(&["dlq", "list", "orders"]);
     assert_eq!(columns(left.trim_end())[..3], ["0", "2", "nacked"]);
@@ -68,7 +68,7 @@ fn with_dead(broker: &Broker, count: u32) {
     broker.rows(&["pub", "orders", "{n}", "--count", &count.to_string(), "--key", "k"]);
     let count = count.to_string();
     let reject = ["--exec", "echo never >&2; exit 65", "--count", count.as_str()];
-    broker.rows(&[&["sub", "orders", "--group", "billing"], &reject[..]].concat());
+    broker.rows(&[&["sub", "orders", "--ack", "--group", "billing"], &reject[..]].concat());
 }
 
 #[test]
@@ -97,7 +97,7 @@ fn p4_p9_dead_letters_are_redriven_and_purged_by_command_and_what_stays_is_told(
     );
     let json = broker.rows(&["dlq", "purge", "orders", "--sequence", "3", "--partition", "0", "--json"]);
     assert_eq!(json, "{\"matched\":1,\"done\":1,\"refused\":0}\n");
-    let consumed = broker.rows(&["sub", "orders", "--group", "billing", "--count", "2"]);
+    let consumed = broker.rows(&["sub", "orders", "--ack", "--group", "billing", "--count", "2"]);
     let rows: Vec<Vec<&str>> = consumed.lines().map(columns).collect();
     for (row, number) in rows.iter().zip(["1", "2"]) {
         assert_eq!((row[1], row[3], row[4], row[5], row[6]), (number, "1", "redriven", "k", number), "{consumed}");
@@ -162,7 +162,7 @@ fn p1_p9_a_paced_redrive_is_cut_off_by_a_kill_or_a_client_that_goes_and_goes_on_
     let depth = |row: &str| columns(row.trim_end())[6].to_owned();
     assert_eq!(depth(&broker.rows(&["balance", "$dlq.orders"])), left.to_string(), "P9: both books say the same");
     assert_eq!(broker.rows(&["dlq", "redrive", "orders", "--rate", "1000"]), format!("{left}\t{left}\t0\n"));
-    let consumed = broker.rows(&["sub", "orders", "--group", "billing", "--count", "60"]);
+    let consumed = broker.rows(&["sub", "orders", "--ack", "--group", "billing", "--count", "60"]);
     let values: Vec<u32> = consumed.lines().map(|row| columns(row)[6].parse().expect("a number")).collect();
     assert_eq!(values, (1..=60).collect::<Vec<u32>>(), "P8: each once, in the order of its key");
     assert_eq!(broker.rows(&["balance", "orders"]), "orders\tbilling\t120\t60\t0\t60\t0\t0\n");
@@ -188,7 +188,7 @@ fn p4_a_redrive_into_a_full_group_reports_its_progress_and_finishes_with_the_con
     let progress = || broker.get("/v1/topics/orders/dlq/progress").expect("it is up").1;
     let running = r#"{"action":"redrive","matched":6,"done":0,"refused":{},"remaining":6,"waiting_for":"billing"}"#;
     assert_eq!(progress().trim_end(), format!(r#"{{"running":{running}}}"#));
-    let consumed = broker.rows(&["sub", "orders", "--group", "billing", "--count", "10"]);
+    let consumed = broker.rows(&["sub", "orders", "--ack", "--group", "billing", "--count", "10"]);
     let values: Vec<u32> = consumed.lines().map(|row| columns(row)[6].parse().expect("a number")).collect();
     assert_eq!(values, (1..=10).collect::<Vec<u32>>(), "P8: each once, in the order of its key");
     let ended = redrive.wait_with_output().expect("it is ours");

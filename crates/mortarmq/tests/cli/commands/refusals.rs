@@ -30,7 +30,7 @@ const RULE: &str = "correct the name or setting";
 
 const ROWS: &[Row] = &[
     refused(&["pub", "ordres", "x"], &[NO_TOPIC], NEAREST),
-    refused(&["sub", "ordres", "--group", "g"], &[NO_TOPIC], NEAREST),
+    refused(&["sub", "ordres", "--ack", "--group", "g"], &[NO_TOPIC], NEAREST),
     refused(&["dlq", "redrive", "ordres"], &[NO_TOPIC], NEAREST),
     refused(&["topics", "set", "ordres", "ttl_ms=1"], &[NO_TOPIC], NEAREST),
     refused(&["groups", "set", "ordres/g", "lease_ms=1000"], &[NO_TOPIC], NEAREST),
@@ -63,7 +63,11 @@ const ROWS: &[Row] = &[
     refused(&["topics", "set", "orders", "partitions=1"], &["cannot be reduced", INVALID], RULE),
     refused(&["topics", "set", "orders", "max_message_bytes=0"], &["from 1 to 16776192", INVALID], RULE),
     refused(&["topics", "purge", "orders", "--group", "none"], &[NO_GROUP], GROUPS),
-    refused(&["sub", "orders", "--group", "a/b"], &["the group name contains an invalid character", INVALID], RULE),
+    refused(
+        &["sub", "orders", "--ack", "--group", "a/b"],
+        &["the group name contains an invalid character", INVALID],
+        RULE,
+    ),
     refused(&["groups", "seek", "orders/none", "--to", "latest"], &[NO_GROUP], GROUPS),
     refused(&["groups", "seek", "orders/billing", "--to", "9:1"], &[NO_PARTITION], DESCRIBE),
     refused(&["groups", "delete", "orders/none"], &[NO_GROUP], GROUPS),
@@ -96,7 +100,7 @@ fn every_refusal_of_a_command_is_two_lines_with_its_exit_code_and_stores_nothing
     let broker = Broker::start(&folder.path().join("data"));
     broker.rows(&["topics", "create", "orders", "--partitions", "2"]);
     broker.rows(&["pub", "orders", "hello"]);
-    broker.rows(&["sub", "orders", "--group", "billing", "--count", "1"]);
+    broker.rows(&["sub", "orders", "--ack", "--group", "billing", "--count", "1"]);
     let before = counters(&broker);
     for row in ROWS {
         judge(row, &broker.run(row.args));
@@ -120,7 +124,7 @@ fn a_wrong_token_is_two_lines_and_exit_code_4_on_every_way_in() {
     let broker = Broker::start_with(&folder.path().join("data"), &flags);
     for args in [
         &["pub", "orders", "x"][..],
-        &["sub", "orders", "--group", "g"],
+        &["sub", "orders", "--ack", "--group", "g"],
         &["topics", "create", "orders"],
         &["topics", "list"],
         &["balance"],

@@ -165,5 +165,5 @@ fn a_local_cluster_survives_a_killed_node_and_keeps_its_data() {
     next_pid();
     drop(cluster);
     let _cluster = start();
-    assert_eq!(rows(&["sub", "orders", "-g", "g", "-n", "1", "--raw"]), "kept\n");
+    assert_eq!(rows(&["sub", "orders", "--ack", "-g", "g", "-n", "1", "--raw"]), "kept\n");
 }

@@ -32,6 +32,16 @@ fn a_command_that_cannot_be_run_costs_no_message_an_attempt() {
 }
 
 #[test]
+fn nothing_is_acked_into_a_pipe_unasked() {
+    let (_folder, broker) = broker_with_topic(&[]);
+    broker.rows(&["pub", "orders", "x"]);
+    let done = broker.run(&["sub", "orders", "-g", "g", "-n", "1"]);
+    assert!(done.code == Some(2) && done.stderr.contains("--ack"), "{done:?}");
+    broker.rows(&["sub", "orders", "-g", "g", "-n", "1", "--ack"]);
+    assert_eq!(counters(&broker), "1 0 0 0");
+}
+
+#[test]
 #[ignore = "slow"]
 fn a_pipe_settles_each_message_by_its_reply() {
     let (_folder, broker) = broker_with_topic(&["--set", "retry_backoff_base_ms=0"]);
@@ -62,7 +72,7 @@ fn a_busy_worker_holds_no_message_that_another_could_take() {
         broker.command(&["sub", "orders", "-g", "g", "--exec", "touch busy; while [ -e busy ]; do sleep 0.05; done"]);
     let mut busy = busy.current_dir(folder.path()).stdout(Stdio::null()).spawn().unwrap();
     wait_for(Duration::from_secs(30), || folder.path().join("busy").exists().then_some(()));
-    let other = broker.run(&["sub", "orders", "-g", "g", "-n", "1", "--raw", "--timeout", "10s"]);
+    let other = broker.run(&["sub", "orders", "--ack", "-g", "g", "-n", "1", "--raw", "--timeout", "10s"]);
     busy.kill().unwrap();
     busy.wait().unwrap();
     assert_eq!(other.stdout, "2\n");
@@ -88,7 +98,10 @@ fn reading_can_start_at_the_tail_and_show_headers() {
     broker.rows(&["pub", "orders", "old {n}", "-n", "3"]);
     assert_eq!(broker.rows(&["groups", "create", "orders/g", "--tail", "--set", "lease_ms=2m"]), "ready\n");
     assert_eq!(broker.run(&["groups", "create", "orders/g", "--set", "lease_ms=1m"]).code, Some(4));
-    assert_eq!(broker.run(&["sub", "orders", "-g", "h", "--tail", "-n", "1", "--timeout", "200ms"]).code, Some(1));
+    assert_eq!(
+        broker.run(&["sub", "orders", "--ack", "-g", "h", "--tail", "-n", "1", "--timeout", "200ms"]).code,
+        Some(1)
+    );
     broker.rows(&["pub", "orders", "\x1b[2J\r", "-H", "a=b", "-H", "c=d"]);
     assert_eq!(
         broker.rows(&["peek", "orders", "--tail", "2", "-H"]),
@@ -96,7 +109,7 @@ fn reading_can_start_at_the_tail_and_show_headers() {
     );
     assert_eq!(broker.rows(&["peek", "orders", "-n", "1", "--raw"]), "old 1\n");
     assert_eq!(broker.run_on_terminal(&["peek", "orders", "--tail", "1", "--raw"]).stdout, "\\x1b[2J\\x0d\n");
-    let row = broker.rows(&["sub", "orders", "-g", "g", "-n", "1", "--json", "--show-headers"]);
+    let row = broker.rows(&["sub", "orders", "--ack", "-g", "g", "-n", "1", "--json", "--show-headers"]);
     assert!(row.contains("\"sequence\":4,") && row.contains(r#""headers":[{"name":"a","value":"b"},"#), "{row}");
 }
 
@@ -104,7 +117,8 @@ fn reading_can_start_at_the_tail_and_show_headers() {
 #[ignore = "slow"]
 fn an_exclusive_group_shows_its_owners_and_admits_only_exclusive_consumers() {
     let (_folder, broker) = broker_with_topic(&[]);
-    let mut member = broker.command(&["sub", "orders", "-g", "g", "--exclusive", "-n", "1", "--timeout", "60s"]);
+    let mut member =
+        broker.command(&["sub", "orders", "--ack", "-g", "g", "--exclusive", "-n", "1", "--timeout", "60s"]);
     let member = member.stdout(Stdio::piped()).spawn().unwrap();
     let states = || {
         let rows = broker.run(&["groups", "describe", "orders/g"]).stdout;
@@ -113,7 +127,7 @@ fn an_exclusive_group_shows_its_owners_and_admits_only_exclusive_consumers() {
         states
     };
     wait_for(Duration::from_secs(30), || (states() == ["owned"]).then_some(()));
-    let shared = broker.run(&["sub", "orders", "-g", "g", "-n", "1", "--timeout", "5s"]);
+    let shared = broker.run(&["sub", "orders", "--ack", "-g", "g", "-n", "1", "--timeout", "5s"]);
     assert!(shared.code == Some(4) && shared.stderr.contains("exclusive"), "{shared:?}");
 
     broker.rows(&["pub", "orders", "hello"]);

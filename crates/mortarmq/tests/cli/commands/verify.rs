@@ -46,7 +46,7 @@ fn p11_verify_finds_a_killed_and_a_stopped_folder_sound_and_names_every_flipped_
     let data_dir = broker.data_dir();
     broker.rows(&["topics", "create", "orders", "--partitions", "1"]);
     broker.rows(&["pub", "orders", "order {n}", "--count", "50"]);
-    broker.rows(&["sub", "orders", "--group", "g", "--count", "20"]);
+    broker.rows(&["sub", "orders", "--ack", "--group", "g", "--count", "20"]);
 
     let in_use = run(&["verify", &data_dir]);
     assert_eq!((in_use.code, in_use.stdout.as_str()), (Some(1), ""));
@@ -111,7 +111,7 @@ fn p10_serve_and_verify_reject_missing_and_old_data_alike() {
     // Two checkpoints, and then three journal files.
     for (copy, count) in [("first", "12"), ("second", "12"), ("third", "25")] {
         broker.rows(&["pub", "orders", "--size", "100000", "--count", count]);
-        broker.rows(&["sub", "orders", "--group", "g", "--count", "1"]);
+        broker.rows(&["sub", "orders", "--ack", "--group", "g", "--count", "1"]);
         if copy == "third" {
             broker.kill()
         } else {

@@ -89,7 +89,7 @@ fn unknown_topic_is_two_lines_and_exit_code_4_on_every_way_in() {
     broker.rows(&["topics", "create", "orders"]);
     let cases: &[&[&str]] = &[
         &["pub", "ordres", "x"],
-        &["sub", "ordres", "--group", "g"],
+        &["sub", "ordres", "--ack", "--group", "g"],
         &["peek", "ordres"],
         &["trace", "ordres", "0", "1"],
         &["topics", "describe", "ordres"],
@@ -127,7 +127,7 @@ fn lines_of_stdin_come_out_as_they_went_in() {
     let expected =
         "0\t1\tk\\t1\tone\n0\t2\tk\\t1\t\n0\t3\tk\\t1\ttab\\there\\\\\n0\t4\tk\\t1\t\\xff\\xfe\n0\t5\tk\\t1\tlast\n";
     assert_eq!(broker.rows(&["peek", "orders"]), expected);
-    let consumed = broker.rows(&["sub", "orders", "--group", "g", "--count", "5"]);
+    let consumed = broker.rows(&["sub", "orders", "--ack", "--group", "g", "--count", "5"]);
     let without_delivery = |row: &str| {
         let row = columns(row);
         assert_eq!(row[3..5], ["1", "first"]);
@@ -162,12 +162,12 @@ fn p6_what_was_acked_stays_acked_over_a_kill_and_the_rest_comes() {
     let (_folder, mut broker) = broker();
     broker.rows(&["topics", "create", "orders", "--partitions", "1"]);
     broker.rows(&["pub", "orders", "m{n}", "--count", "10"]);
-    let first = broker.rows(&["sub", "orders", "--group", "g", "--count", "4"]);
+    let first = broker.rows(&["sub", "orders", "--ack", "--group", "g", "--count", "4"]);
     assert_eq!(first.lines().count(), 4);
     broker.kill();
     broker.restart();
     assert!(broker.found.starts_with("recovered 10 messages in "), "{}", broker.found);
-    let second = broker.rows(&["sub", "orders", "--group", "g", "--count", "6"]);
+    let second = broker.rows(&["sub", "orders", "--ack", "--group", "g", "--count", "6"]);
     let mut values: Vec<_> = first.lines().chain(second.lines()).map(|row| columns(row)[6].to_owned()).collect();
     values.sort_by_key(|value| value[1..].parse::<u32>().expect("m and a number"));
     assert_eq!(values, (1..=10).map(|number| format!("m{number}")).collect::<Vec<_>>());
@@ -195,12 +195,12 @@ fn p4_delayed_messages_come_in_time_over_a_kill_and_expired_ones_are_counted() {
     broker.rows(&["pub", "orders", "now"]);
     broker.kill();
     broker.restart();
-    let rows = broker.rows(&["sub", "orders", "--group", "g", "--count", "1"]);
+    let rows = broker.rows(&["sub", "orders", "--ack", "--group", "g", "--count", "1"]);
     assert!(rows.ends_with("\tnow\n"), "{rows}");
     let standing = broker.run(&["trace", "orders", "0", "1"]).stderr;
     let is_early = published.elapsed() < Duration::from_millis(3000);
     assert!(!is_early || standing.contains("orders/g: delayed\n  delayed: "), "{standing}");
-    let rows = broker.rows(&["sub", "orders", "--group", "g", "--count", "1"]);
+    let rows = broker.rows(&["sub", "orders", "--ack", "--group", "g", "--count", "1"]);
     assert!(rows.ends_with("\tlater\n"), "{rows}");
     assert!(published.elapsed() >= Duration::from_millis(3900), "it came after {:?}", published.elapsed());
     let trace = broker.run(&["trace", "orders", "0", "2"]);
@@ -218,14 +218,14 @@ fn p4_p9_groups_are_moved_purged_and_deleted_and_the_books_say_so_also_over_a_ki
     let (_folder, mut broker) = broker();
     broker.rows(&["topics", "create", "orders", "--partitions", "1"]);
     broker.rows(&["pub", "orders", "m{n}", "--count", "10"]);
-    broker.rows(&["sub", "orders", "--group", "g", "--count", "10"]);
+    broker.rows(&["sub", "orders", "--ack", "--group", "g", "--count", "10"]);
     assert_eq!(broker.rows(&["groups", "list", "--header"]), "group\ttopic\tlag\tstate\ng\torders\t0\tempty\n");
     assert_eq!(broker.rows(&["groups", "seek", "orders/g", "--to", "0:4"]), "7\t0\n");
     assert_eq!(broker.rows(&["groups", "list", "orders"]), "g\torders\t7\tempty\n");
-    let first = broker.rows(&["sub", "orders", "--group", "g", "--count", "3"]);
+    let first = broker.rows(&["sub", "orders", "--ack", "--group", "g", "--count", "3"]);
     broker.kill();
     broker.restart();
-    let second = broker.rows(&["sub", "orders", "--group", "g", "--count", "4"]);
+    let second = broker.rows(&["sub", "orders", "--ack", "--group", "g", "--count", "4"]);
     let mut again: Vec<_> = first.lines().chain(second.lines()).map(|row| columns(row)[6].to_owned()).collect();
     again.sort_by_key(|value| value[1..].parse::<u32>().expect("m and a number"));
     assert_eq!(again, (4..=10).map(|number| format!("m{number}")).collect::<Vec<_>>(), "P6: each once");
@@ -256,7 +256,7 @@ fn p4_p9_groups_are_moved_purged_and_deleted_and_the_books_say_so_also_over_a_ki
     );
     let wrong = broker.run(&["groups", "seek", "orders", "--to", "earliest"]);
     assert_eq!(wrong.code, Some(2), "{}", wrong.stderr);
-    broker.rows(&["sub", "orders", "--group", "g", "--count", "15"]);
+    broker.rows(&["sub", "orders", "--ack", "--group", "g", "--count", "15"]);
     assert_eq!(broker.rows(&["balance"]), "orders\tg\t15\t15\t0\t0\t0\t0\n", "a group of its own");
 }
 
@@ -342,7 +342,7 @@ fn without_acks_messages_are_given_back_on_leaving() {
     broker.rows(&["pub", "orders", "x", "--count", "2"]);
     let shown = broker.rows(&["sub", "orders", "--group", "g", "--no-ack", "--count", "2"]);
     assert_eq!(shown.lines().count(), 2);
-    let again = broker.rows(&["sub", "orders", "--group", "g", "--count", "2"]);
+    let again = broker.rows(&["sub", "orders", "--ack", "--group", "g", "--count", "2"]);
     for row in again.lines().map(columns) {
         assert_eq!(row[3..5], ["1", "released"], "giving back counts no attempt: {again}");
     }
@@ -366,7 +366,7 @@ fn interrupt_gives_back_what_was_not_acked_and_is_no_failure() {
     rustix::process::kill_process(pid, rustix::process::Signal::INT).expect("it runs");
     let status = wait_for(Duration::from_secs(10), || child.try_wait().expect("a child of ours"));
     assert_eq!(status.code(), Some(0));
-    let again = broker.rows(&["sub", "orders", "--group", "g", "--count", "1"]);
+    let again = broker.rows(&["sub", "orders", "--ack", "--group", "g", "--count", "1"]);
     assert_eq!(columns(again.trim_end())[4], "released");
 }
 
@@ -416,7 +416,7 @@ fn terminal_shows_a_table_whose_heading_comes_with_its_rows() {
     );
     let empty = broker.run_on_terminal(&["peek", "orders", "--from", "3"]);
     assert_eq!(empty.stdout, "id  partition  sequence  key  value\n", "an empty result has its heading");
-    for args in [&["pub", "ordres", "x"], &["sub", "ordres", "-gg"], &["topics", "describe", "ordres"]] {
+    for args in [&["pub", "ordres", "x"][..], &["sub", "ordres", "-gg", "--ack"], &["topics", "describe", "ordres"]] {
         let refused = broker.run_on_terminal(args);
         assert_eq!((refused.code, refused.stdout.as_str()), (Some(4), ""), "{args:?}: {}", refused.stderr);
     }
@@ -464,7 +464,7 @@ fn second_interrupt_ends_commands_and_gives_their_messages_back() {
     interrupt();
     let status = wait_for(Duration::from_secs(10), || child.try_wait().expect("a child of ours"));
     assert_eq!(status.code(), Some(0));
-    let again = broker.rows(&["sub", "orders", "--group", "g", "--count", "1"]);
+    let again = broker.rows(&["sub", "orders", "--ack", "--group", "g", "--count", "1"]);
     assert_eq!(columns(&again)[3..5], ["1", "released"], "to be stopped is no fault of the message");
 }
 

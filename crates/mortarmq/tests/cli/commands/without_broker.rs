@@ -44,7 +44,7 @@ fn nobody_there_is_exit_code_3_and_says_how_to_start_a_broker() {
     let address = format!("127.0.0.1:{}", free_port());
     let by_wire: &[&[&str]] = &[
         &["pub", "orders", "x", "--server", &address],
-        &["sub", "orders", "--group", "g", "--server", &address],
+        &["sub", "orders", "--ack", "--group", "g", "--server", &address],
         &["topics", "list", "--server", &address],
     ];
     let by_http: &[&[&str]] = &[

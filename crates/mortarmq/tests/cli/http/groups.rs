@@ -147,6 +147,6 @@ fn the_first_consume_creates_the_group_default_on_a_topic_of_the_wire_protocol()
     let settings = json!({"order": "key", "retry_backoff_base_ms": 1000, "max_in_flight": 0, "max_acked_ahead": 0});
     assert_fields(&orders.get("/groups/default").expect(200).json()["settings"], settings);
     orders.produce("", "from HTTP").expect(202);
-    let received = node.nodes[0].rows(&["sub", "orders", "--group", "wire", "--count", "2"]);
+    let received = node.nodes[0].rows(&["sub", "orders", "--ack", "--group", "wire", "--count", "2"]);
     assert!(received.contains("from the wire") && received.contains("from HTTP"), "{received}");
 }

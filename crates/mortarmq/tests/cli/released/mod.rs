@@ -102,7 +102,7 @@ fn a_data_directory_of_release_0_1_0_opens_whole() {
     assert_eq!(stages, ["stored", "leased", "acked"]);
 
     // The group continues where it was: not with the acked, dead or delayed message, and with new delivery ids (P6, P10).
-    let consumed = broker.rows(&["sub", "orders", "--group", "billing", "--count", "2"]);
+    let consumed = broker.rows(&["sub", "orders", "--ack", "--group", "billing", "--count", "2"]);
     assert_eq!(consumed, "0\t3\t5\t1\treleased\tanna\torder 3\n0\t5\t6\t1\tfirst\t\torder 5\n");
     assert_eq!(broker.rows(&["pub", "orders", "order 6"]), "0\t6\n");
 }

@@ -67,7 +67,7 @@ fn trace_reports_a_child_that_the_caller_may_not_read_and_succeeds() {
     asker.must(OPS, &["topics", "create", "orders", "--partitions", "1"]);
     asker.must(OPS, &["topics", "create", "audit", "--parent", "orders"]);
     asker.must(SHOP, &["pub", "orders", "hello"]);
-    asker.must(OPS, &["sub", "audit", "--group", "default", "--count", "1"]);
+    asker.must(OPS, &["sub", "audit", "--ack", "--group", "default", "--count", "1"]);
     let (code, stdout, stderr) = asker.ask(READER, &["trace", "orders", "0", "1"]);
     assert!(code == Some(0) && stderr.ends_with("orders->audit: not followed: no grant on audit\n"), "{stderr}");
     assert!(stdout.contains("\tcopied\t") && !stdout.contains("audit/default"), "{stdout}");
@@ -80,7 +80,7 @@ fn each_action_asks_for_its_grant_and_a_refusal_names_it() {
     asker.must(SHOP, &["topics", "create", "orders", "--partitions", "1"]);
     asker.must(OPS, &["topics", "create", "audit"]);
     asker.must(SHOP, &["pub", "orders", "hello"]);
-    asker.must(READER, &["sub", "orders", "--group", "g", "--count", "1"]);
+    asker.must(READER, &["sub", "orders", "--ack", "--group", "g", "--count", "1"]);
     asker.must(READER, &["peek", "orders"]);
     asker.must(READER, &["trace", "orders", "0", "1"]);
     asker.must(READER, &["balance", "orders"]);
@@ -89,7 +89,7 @@ fn each_action_asks_for_its_grant_and_a_refusal_names_it() {
     asker.must(OPS, &["balance"]);
     for (token, args, told) in [
         (READER, &["pub", "orders", "x"][..], "\"produce\""),
-        (SHOP, &["sub", "orders", "--group", "g", "--count", "1"], "\"consume\""),
+        (SHOP, &["sub", "orders", "--ack", "--group", "g", "--count", "1"], "\"consume\""),
         (SHOP, &["topics", "create", "billing"], "\"create\""),
         (READER, &["topics", "delete", "orders"], "owner or an admin"),
         (SHOP, &["topics", "delete", "audit"], "owner or an admin"),
@@ -246,8 +246,8 @@ fn lists_show_what_their_reader_may_see() {
     asker.must(OPS, &["topics", "create", "secret-plans", "--partitions", "1"]);
     asker.must(OPS, &["pub", "orders", "x"]);
     asker.must(OPS, &["pub", "secret-plans", "x"]);
-    asker.must(OPS, &["sub", "orders", "--group", "g", "--count", "1"]);
-    asker.must(OPS, &["sub", "secret-plans", "--group", "g", "--count", "1"]);
+    asker.must(OPS, &["sub", "orders", "--ack", "--group", "g", "--count", "1"]);
+    asker.must(OPS, &["sub", "secret-plans", "--ack", "--group", "g", "--count", "1"]);
     for path in ["/v1/topics", "/stats", "/v1/balance", "/stats?topic=orders&topic=secret-plans"] {
         let all = get(&asker.broker, path, &format!("Bearer {OPS}"));
         assert!(all.1.contains("\"orders\""), "{path}: {all:?}");
@@ -366,7 +366,8 @@ fn sighup_closes_the_open_connections_of_a_removed_token_and_no_others() {
     let broker = Broker::start_with(&folder.path().join("data"), &["--config", path.to_str().expect("text")]);
     broker.rows(&["topics", "create", "orders", "--token", OPS]);
     let subscribe = |token| {
-        let mut command = broker.command(&["sub", "orders", "--group", token, "--count", "1", "--token", token]);
+        let mut command =
+            broker.command(&["sub", "orders", "--ack", "--group", token, "--count", "1", "--token", token]);
         command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().expect("the binary runs")
     };
     let consumers = [READER, OPS].map(subscribe);

@@ -108,7 +108,8 @@ fn the_commands_that_init_prints_lead_to_a_first_message_over_tls() {
     let export = export.expect("it says where the CA is").trim();
     assert_eq!(export, format!("export MORTARMQ_TLS_CA={}", begun.ca()));
     let token = begun.token("app");
-    let script = format!("{export}; export MORTARMQ_TOKEN={token}; \"$BINARY\" sub orders --group billing --count 1");
+    let script =
+        format!("{export}; export MORTARMQ_TOKEN={token}; \"$BINARY\" sub orders --group billing --count 1 --ack");
     let done = shell(&script);
     assert_eq!(done.code, Some(0), "{}", done.stderr);
     assert!(done.stdout.trim_end().ends_with("hello"), "{}", done.stdout);
@@ -220,7 +221,7 @@ fn a_new_certificate_is_used_by_new_connections_and_open_ones_go_on() {
     assert_eq!(asked(&["topics", "create", "orders"], &old_ca).code, Some(0));
     // This consumer connects before the reload and receives its message after it.
     let mut consumer = mortarmq()
-        .args(["sub", "orders", "--group", "g", "--count", "1", "--server", &begun.broker.client_addr])
+        .args(["sub", "orders", "--ack", "--group", "g", "--count", "1", "--server", &begun.broker.client_addr])
         .args(["--token", begun.token("admin"), "--tls-ca", &old_ca])
         .stdin(Stdio::null())
         .stdout(Stdio::piped())

@@ -212,7 +212,7 @@ fn sqs_and_the_wire_protocol_share_the_rules() {
 
     send("quiet");
     wait_for_key(&jobs, "quiet");
-    assert!(broker.rows(&["sub", "jobs", "--group", "default", "--count", "2"]).contains("quiet"));
+    assert!(broker.rows(&["sub", "jobs", "--ack", "--group", "default", "--count", "2"]).contains("quiet"));
 
     send("calm");
     let input = json!({"QueueUrl": url, "MaxNumberOfMessages": 10, "VisibilityTimeout": 600, "WaitTimeSeconds": 5});

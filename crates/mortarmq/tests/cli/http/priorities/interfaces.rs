@@ -23,7 +23,9 @@ fn commands_work_through_a_follower() {
     }
 
     assert_eq!(broker.rows(&["peek", "jobs"]), "3\t1\t\thigh\n0\t1\tanna\tlow\n");
-    for command in [&["peek", "jobs", "--json"][..], &["sub", "jobs", "--json", "--group", "g", "--count", "2"]] {
+    for command in
+        [&["peek", "jobs", "--json"][..], &["sub", "jobs", "--ack", "--json", "--group", "g", "--count", "2"]]
+    {
         let rows: Vec<Value> = broker.rows(command).lines().map(|line| line.parse().expect("JSON")).collect();
         assert_eq!(priorities(&rows), [3, 0]);
     }

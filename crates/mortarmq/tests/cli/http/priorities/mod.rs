@@ -87,7 +87,7 @@ fn settings_are_fixed() {
     jobs.patch(json!({"max_priority": 3})).expect_refused(400, "fixed at creation");
     assert_eq!(jobs.patch(json!({"lease_ms": 5000})).expect(200).json()["settings"]["max_priority"], 2);
 
-    let exclusive = node.nodes[0].run(&["sub", "jobs", "--group", "owned", "--exclusive", "--timeout", "30s"]);
+    let exclusive = node.nodes[0].run(&["sub", "jobs", "--ack", "--group", "owned", "--exclusive", "--timeout", "30s"]);
     assert!(exclusive.stderr.contains("cannot have an exclusive group"), "{}", exclusive.stderr);
 }
 
@@ -121,8 +121,18 @@ fn uncached_backlog_stays_strict() {
     assert_eq!(received, expected);
 
     let count = expected.len().to_string();
-    let pushed =
-        node.nodes[0].rows(&["sub", "jobs", "--group", "pushed", "--raw", "--timeout", "30s", "--count", &count]);
+    let pushed = node.nodes[0].rows(&[
+        "sub",
+        "jobs",
+        "--ack",
+        "--group",
+        "pushed",
+        "--raw",
+        "--timeout",
+        "30s",
+        "--count",
+        &count,
+    ]);
     assert!(pushed.lines().eq(expected.iter().map(u64::to_string)));
 }
 
