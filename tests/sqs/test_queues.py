@@ -129,7 +129,7 @@ def test_default_attributes(create, fifo):
         "MaximumMessageSize": "1048576",
         "DelaySeconds": "0",
         "ReceiveMessageWaitTimeSeconds": "0",
-        "SqsManagedSseEnabled": "true",
+        "SqsManagedSseEnabled": "false",
         "QueueArn": queue.arn,
         "ApproximateNumberOfMessages": "0",
         "ApproximateNumberOfMessagesNotVisible": "0",
@@ -192,36 +192,25 @@ def test_a_rejected_change_changes_nothing(create, fifo, name, value, code):
 def test_stored_attributes_are_read_back_and_removed(create):
     queue = create(fifo=True, ContentBasedDeduplication="TRUE", SqsManagedSseEnabled="False")
     stored = {
-        "Policy": '{"Version":"2012-10-17","Statement":[{"Sid":"a<&>","Effect":"Deny","Action":"SQS:*"}]}',
-        "KmsMasterKeyId": "alias/key",
+        "Policy": '{"Version":"2012-10-17","Statement":[{"Sid":"a<&>","Effect":"Allow","Action":"SQS:*"}]}',
         "DeduplicationScope": "messageGroup",
         "FifoThroughputLimit": "perMessageGroupId",
     }
     queue.configure(**stored)
     expected = stored | {"ContentBasedDeduplication": "true", "SqsManagedSseEnabled": "false"}
     assert expected.items() <= queue.attributes().items()
-    assert queue.send()["MessageId"], "a policy denies nothing"
     queue.configure(Policy="", KmsMasterKeyId="")
     assert not {"Policy", "KmsMasterKeyId"} & queue.attributes().keys()
 
 
-def test_one_kind_of_encryption(create):
-    names = "KmsMasterKeyId", "KmsDataKeyReusePeriodSeconds", "SqsManagedSseEnabled"
+def test_protection_that_would_have_no_effect_is_refused(create):
     queue = create()
-    for change, expected in [
-        ({"KmsMasterKeyId": "key"}, ["key", "300", "false"]),
-        ({"KmsDataKeyReusePeriodSeconds": 600}, ["key", "600", "false"]),
-        ({"SqsManagedSseEnabled": True}, [None, None, "true"]),
-        ({"KmsMasterKeyId": "key"}, ["key", "300", "false"]),
-        ({"KmsMasterKeyId": "", "KmsDataKeyReusePeriodSeconds": 300}, [None, None, "false"]),
-    ]:
-        queue.configure(**change)
-        assert list(map(queue.attributes().get, names)) == expected, change
-        Queue.create(queue.sqs, queue.name, **change)
-
-    for request in create, queue.configure:
-        with rejected("InvalidAttributeName"):
-            request(KmsMasterKeyId="key", SqsManagedSseEnabled=True)
+    denial = {"Effect": "Deny", "Action": "SQS:*"}
+    policies = [{"Policy": {"Statement": statements}} for statements in (denial, [{"Effect": "Allow"}, denial])]
+    for attributes in [{"KmsMasterKeyId": "key"}, {"SqsManagedSseEnabled": True}, *policies]:
+        for request in create, queue.configure:
+            with rejected("InvalidAttributeValue"):
+                request(**attributes)
 
 
 def test_a_change_updates_only_the_time_of_modification(create_json):

@@ -67,7 +67,6 @@ impl Name {
     pub(crate) fn value(self, api: &Api, queue: &str, view: &QueueView) -> Option<String> {
         let stored = self.stored(&view.profile);
         let stored_or = |default| stored.unwrap_or(default).to_owned();
-        let has_kms_key = Self::KmsMasterKeyId.stored(&view.profile).is_some();
 
         Some(match self {
             _ if self.is_fifo_only() && !is_fifo(queue) => return None,
@@ -86,11 +85,12 @@ impl Name {
                 let target = view.profile.dead_letter_topic.clone()?;
                 RedrivePolicy { target, max_receive_count: view.max_attempts }.to_json(api)
             }
-            Self::Policy | Self::RedriveAllowPolicy | Self::KmsMasterKeyId => stored?.to_owned(),
-            Self::KmsDataKeyReusePeriodSeconds if has_kms_key => stored_or(KEY_REUSE_DEFAULT_S),
+            Self::Policy | Self::RedriveAllowPolicy => stored?.to_owned(),
+            // No queue is encrypted, whatever its profile says.
+            Self::KmsMasterKeyId => return None,
+            Self::SqsManagedSseEnabled => "false".to_owned(),
             Self::KmsDataKeyReusePeriodSeconds => stored.filter(|period| *period != KEY_REUSE_DEFAULT_S)?.to_owned(),
-            Self::SqsManagedSseEnabled if has_kms_key => "false".to_owned(),
-            Self::SqsManagedSseEnabled | Self::FifoQueue => stored_or("true"),
+            Self::FifoQueue => stored_or("true"),
             Self::ContentBasedDeduplication => stored_or("false"),
             Self::DeduplicationScope => stored_or("queue"),
             Self::FifoThroughputLimit => stored_or("perQueue"),
@@ -98,5 +98,5 @@ impl Name {
     }
 }
 
-/// The default of `KmsDataKeyReusePeriodSeconds`. Only a queue with a KMS key reports it.
+/// The default of `KmsDataKeyReusePeriodSeconds`. A queue without a KMS key does not report it.
 pub(super) const KEY_REUSE_DEFAULT_S: &str = "300";

@@ -2,8 +2,8 @@
 
 use mortarmq_calls::QueueView;
 use mortarmq_service::QueueEdit;
+use mortarmq_shard::Catalog;
 use mortarmq_shard::settings::LEASE_MIN_MS;
-use mortarmq_shard::{Catalog, Profile};
 use serde_json::{Map, Value};
 
 use super::attributes::{KEY_REUSE_DEFAULT_S, Name};
@@ -39,20 +39,12 @@ impl<'a> Changes<'a> {
             }
             Ok((name, parse_value(name, text)?))
         };
-        let changes = Self { queue, values: given.iter().map(change).collect::<Result<_, _>>()? };
-
-        if changes.sets_kms_key() && changes.enables_managed_encryption() {
-            let text = "a queue has one kind of encryption: set either KmsMasterKeyId or SqsManagedSseEnabled=true";
-            return Err(Error::new(Code::InvalidAttributeName, text));
-        }
-        Ok(changes)
+        Ok(Self { queue, values: given.iter().map(change).collect::<Result<_, _>>()? })
     }
 
     /// Applies the changes, after checking a redrive policy against the catalog and the caller's grants.
     pub(crate) fn apply(&self, request: &Request<'_>, catalog: &Catalog, edit: &mut QueueEdit) -> Result<(), Error> {
         let QueueEdit { settings, queue, profile } = edit;
-        self.turn_off_replaced_encryption(profile);
-
         for (name, value) in &self.values {
             let key = name.as_str().to_owned();
             match (name, value) {
@@ -104,23 +96,6 @@ impl<'a> Changes<'a> {
         };
         self.values.iter().find(|(name, value)| !is_same(*name, value)).map(|(name, _)| *name)
     }
-
-    fn turn_off_replaced_encryption(&self, profile: &mut Profile) {
-        if self.sets_kms_key() {
-            profile.attributes.insert(Name::SqsManagedSseEnabled.as_str().to_owned(), "false".to_owned());
-        } else if self.enables_managed_encryption() || self.values.contains(&(Name::KmsMasterKeyId, NewValue::Absent)) {
-            profile.attributes.remove(Name::KmsMasterKeyId.as_str());
-            profile.attributes.remove(Name::KmsDataKeyReusePeriodSeconds.as_str());
-        }
-    }
-
-    fn sets_kms_key(&self) -> bool {
-        self.values.iter().any(|change| matches!(change, (Name::KmsMasterKeyId, NewValue::Text(_))))
-    }
-
-    fn enables_managed_encryption(&self) -> bool {
-        self.values.contains(&(Name::SqsManagedSseEnabled, NewValue::Text("true".to_owned())))
-    }
 }
 
 pub(crate) fn parse_value(name: Name, text: &str) -> Result<NewValue, Error> {
@@ -140,6 +115,10 @@ pub(crate) fn parse_value(name: Name, text: &str) -> Result<NewValue, Error> {
             .then(|| NewValue::Text(text.to_owned()))
             .ok_or_else(|| invalid(&format!("{expected}, in at most 8 KiB")))
     };
+    let unprotected = |cause: &str| {
+        let text = format!("{} would protect nothing, because {cause}; remove the attribute", name.as_str());
+        Err(Error::new(Code::InvalidAttributeValue, text))
+    };
     match name {
         Name::Policy | Name::RedrivePolicy | Name::RedriveAllowPolicy | Name::KmsMasterKeyId if text.is_empty() => {
             Ok(NewValue::Absent)
@@ -151,12 +130,14 @@ pub(crate) fn parse_value(name: Name, text: &str) -> Result<NewValue, Error> {
         Name::ReceiveMessageWaitTimeSeconds => number(0, WAIT_MAX_S),
         Name::KmsDataKeyReusePeriodSeconds => number(60, 86_400),
         Name::FifoQueue => word(&text.to_ascii_lowercase(), &["true"]),
+        Name::KmsMasterKeyId => unprotected(UNENCRYPTED),
+        Name::SqsManagedSseEnabled if text.eq_ignore_ascii_case("true") => unprotected(UNENCRYPTED),
+        Name::Policy if has_denial(text) => unprotected("only grants control access, and no Deny statement does"),
         Name::SqsManagedSseEnabled | Name::ContentBasedDeduplication => {
             word(&text.to_ascii_lowercase(), &["true", "false"])
         }
         Name::DeduplicationScope => word(text, &["queue", "messageGroup"]),
         Name::FifoThroughputLimit => word(text, &["perQueue", "perMessageGroupId"]),
-        Name::KmsMasterKeyId => checked(|_| true, "text"),
         Name::Policy => checked(|text| serde_json::from_str::<Map<String, Value>>(text).is_ok(), "a JSON object"),
         Name::RedriveAllowPolicy => checked(|text| AllowPolicy::parse(text).is_some(), AllowPolicy::EXPECTED),
         Name::RedrivePolicy => RedrivePolicy::parse(text).map(NewValue::Redrive),
@@ -171,11 +152,19 @@ pub(crate) fn parse_value(name: Name, text: &str) -> Result<NewValue, Error> {
     }
 }
 
+fn has_denial(policy: &str) -> bool {
+    let policy: Value = serde_json::from_str(policy).unwrap_or_default();
+    let statements = &policy["Statement"];
+    let statements = statements.as_array().map_or(std::slice::from_ref(statements), Vec::as_slice);
+    statements.iter().any(|it| it["Effect"].as_str().is_some_and(|effect| effect.eq_ignore_ascii_case("deny")))
+}
+
+const UNENCRYPTED: &str = "the broker does not encrypt its files (encrypt its volume instead)";
 pub(crate) const VISIBILITY_MAX_S: u32 = 43_200;
 pub(crate) const WAIT_MAX_S: u32 = 20;
 /// The limit on a message, and on a whole batch.
 pub(crate) const MESSAGE_BYTES_MAX: u32 = 1 << 20;
-/// The limit on a policy or key id.
+/// The limit on a policy.
 pub(crate) const TEXT_BYTES_MAX: usize = 8 << 10;
 
 #[cfg(test)]
