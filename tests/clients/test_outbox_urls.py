@@ -108,9 +108,10 @@ def test_service_and_variables_complete_the_url(outbox):
     assert_verdict(outbox, "postgres://", PGHOST="127.0.0.1", PGPORT=str(port), PGUSER="postgres", PGPASSWORD=PASSWORD)
 
 
-def test_variables_do_not_redirect_a_url_with_a_host(outbox):
-    done = outbox.status(outbox.url.removesuffix("/postgres"), PGSERVICE="absent", PGDATABASE="absent", PGPORT="1")
-    assert (done.returncode, "there: PGSERVICE, PGDATABASE\n" in done.stderr) == (0, True)
+def test_variables_complete_a_url_with_a_host(outbox):
+    assert_verdict(outbox, outbox.url.removesuffix("/postgres"), '"absent" does not exist', PGDATABASE="absent")
+    assert_verdict(outbox, outbox.url, "TLS", PGSSLMODE="verify-full")
+    assert_verdict(outbox, outbox.url, PGDATABASE="absent", PGPORT="1")
 
 
 def test_password_may_be_outside_the_url(outbox):

@@ -191,12 +191,6 @@ impl DatabaseArgs {
         if let names @ [_, ..] = database.unused_parameters() {
             note(format!("these parameters of {URL_VARIABLE} have no effect: {}", names.join(", ")));
         }
-        if let names @ [_, ..] = database.unused_variables() {
-            let names = names.join(", ");
-            note(format!(
-                "these variables have no effect, because {URL_VARIABLE} names a host; set their parameters there: {names}"
-            ));
-        }
         for error in database.unused_files() {
             note(format!("a file in ~/.postgresql has no effect: {}", chain(error)));
         }

@@ -8,16 +8,11 @@ use std::path::{Path, PathBuf};
 use super::UrlError;
 use super::url::Parameters;
 
-/// Fills in what the URL leaves out: first from its service, then from the variables. Returns the variables that are set in vain.
-///
-/// A URL that names a host and no service has always reached its server whatever the variables say, so they give it only a password.
-pub(super) fn complete(parameters: &mut Parameters) -> Result<Vec<&'static str>, UrlError> {
-    let is_complete = (parameters.has("host") || parameters.has("hostaddr")) && !parameters.has("service");
-    let mut unused = Vec::new();
+/// Fills in what the URL leaves out: first from its service, then from the variables.
+pub(super) fn complete(parameters: &mut Parameters) -> Result<(), UrlError> {
     for (variable, name) in VARIABLES {
         match std::env::var_os(variable) {
             Some(value) if value.is_empty() || parameters.has(name) => {}
-            Some(_) if is_complete && !name.starts_with("pass") => unused.push(variable),
             Some(value) => parameters.fill(name, value.into_vec()),
             None => {}
         }
@@ -27,7 +22,7 @@ pub(super) fn complete(parameters: &mut Parameters) -> Result<Vec<&'static str>,
             read_service(&service, parameters)?;
         }
     }
-    Ok(unused)
+    Ok(())
 }
 
 /// A file in the home directory, if it exists.

@@ -46,7 +46,6 @@ pub struct Database {
     password_file: Option<PathBuf>,
     is_target: Target,
     unused_parameters: Vec<String>,
-    unused_variables: Vec<&'static str>,
     unused_files: Vec<UrlError>,
 }
 
@@ -79,7 +78,7 @@ impl Database {
     /// If the URL is invalid, or a file that it names cannot be loaded.
     pub fn new(url: &str, roots: Option<Roots>) -> Result<Self, UrlError> {
         let mut parameters = Parameters::parse(url)?;
-        let unused_variables = environment::complete(&mut parameters)?;
+        environment::complete(&mut parameters)?;
 
         let hosts = Host::take_all(&mut parameters)?;
         let config = take_config(&mut parameters)?;
@@ -94,7 +93,6 @@ impl Database {
             security: Security::take(&mut parameters, &config, &hosts, roots, &mut unused_files)?,
             is_target: parameters.choice("target_session_attrs", &TARGETS)?.unwrap_or(|_, _| true),
             unused_parameters: parameters.into_unused()?,
-            unused_variables,
             unused_files,
             password_file,
             config,
@@ -106,12 +104,6 @@ impl Database {
     #[must_use]
     pub fn unused_parameters(&self) -> &[String] {
         &self.unused_parameters
-    }
-
-    /// The names of the `PG*` variables that `psql` would use with this URL, and the relay does not.
-    #[must_use]
-    pub fn unused_variables(&self) -> &[&str] {
-        &self.unused_variables
     }
 
     /// Why files in `~/.postgresql` cannot be used. They may be meant for another server, so they stop no URL that does not name them.
