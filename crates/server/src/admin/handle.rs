@@ -90,6 +90,8 @@ impl Process for AdminHandle {
         let foreign = findings.foreign.keys().filter_map(|node| findings.warning(*node));
         let degraded = disk_space
             .chain(corrupt)
+            // The cause can quote the file, and this route needs no credentials.
+            .chain(self.reload_error().map(|_| "the last reload of the configuration failed; see the log".to_owned()))
             .chain(foreign)
             .chain(blockers)
             .chain(health::degraded(&leadership))

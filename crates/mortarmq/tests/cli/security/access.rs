@@ -325,8 +325,12 @@ fn sighup_adds_and_removes_credentials_but_never_opens_the_node() {
         (json!({"tokens": all, "admin_password": "horse"}), [200; 4]),
         (json!({}), [401; 4]),
     ] {
+        let is_invalid = config["tokens"] == "invalid";
         write(config);
         reload(&broker);
+        if is_invalid || expected.contains(&200) {
+            assert_eq!(get(&broker, "/readyz", &headers[0]).1.contains("reload"), is_invalid);
+        }
         assert_eq!(statuses(), expected, "{}", broker.log_since_start());
     }
 }
