@@ -20,6 +20,9 @@ pub(crate) fn read() -> Result<String, Failure> {
         let what = format!("the password must have at least {CHARACTERS_MIN} characters");
         return Err(Failure::arguments(what, "pass a longer password as one line on stdin"));
     }
+    if password.trim() != password {
+        crate::output::warn("the password starts or ends with a space, which is part of it");
+    }
     Ok(password)
 }
 

@@ -40,9 +40,14 @@ impl Queue {
     /// Creates a user.
     ///
     /// # Errors
-    /// `FORBIDDEN` unless the caller is an admin, or root if the grants include `admin`. `USER_EXISTS` if the name is taken.
+    /// `FORBIDDEN` on an open node, and unless the caller is an admin, or root if the grants include `admin`. `USER_EXISTS` if the name is taken.
     pub async fn create_user(&self, caller: &Caller, user: UserRequest) -> Result<UserView, Failure> {
         caller.require_admin()?;
+        if self.access.is_open() {
+            return Err(forbidden(
+                "this node requires no credentials, so a user would protect nothing; first configure one: mortarmq init",
+            ));
+        }
         let UserRequest { username, password, grants } = user;
         if username.len() > NAME_BYTES_MAX || check_name(&username).is_err() {
             return Err(invalid(format!(

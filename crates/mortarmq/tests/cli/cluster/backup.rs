@@ -26,6 +26,22 @@ fn restore(source: &str, target: &str) -> Done {
     run(&["restore", source, "--data-dir", target])
 }
 
+/// Only a node with a credential creates a user, so a follower gets one for that time.
+fn store_user(machines: &mut Machines) {
+    let follower = (machines.leader() + 1) % 3;
+    let restart = |machines: &mut Machines, password| {
+        machines.nodes[follower].set_env("MORTARMQ_ADMIN_PASSWORD", password);
+        machines.nodes[follower].kill();
+        machines.nodes[follower].spawn();
+        machines.wait_until_ready(&[follower]);
+    };
+
+    restart(machines, "a password");
+    let grants = json!([{"action": "produce", "patterns": ["orders"]}]);
+    machines.http(follower).login("admin", "a password").create_user("ada", grants);
+    restart(machines, "none");
+}
+
 /// The numbers that the load has published, as a node has them.
 fn numbers(broker: &Broker) -> BTreeSet<u64> {
     let rows = broker.rows(&["sub", "load", "--ack", "--group", "audit", "--timeout", "1s"]);
@@ -37,6 +53,7 @@ fn numbers(broker: &Broker) -> BTreeSet<u64> {
 #[ignore = "slow"]
 fn p1_p9_a_backup_under_load_restores_everything_and_the_next_copies_only_new_data() {
     let mut machines = Machines::founded_by(&[0, 1, 2]);
+    store_user(&mut machines);
     let leader = machines.leader();
     let follower = (leader + 1) % 3;
     let node = &machines.nodes[follower];
@@ -45,7 +62,6 @@ fn p1_p9_a_backup_under_load_restores_everything_and_the_next_copies_only_new_da
     node.rows(&["pub", "orders", &format!("\"{}\"", "x".repeat(50_000)), "--count", "60"]);
     node.rows(&["sub", "orders", "--group", "billing", "--count", "1", "--exec", "echo no such customer >&2; exit 65"]);
     node.rows(&["defaults", "set", "lease_ms=12345"]);
-    machines.http(follower).create_user("ada", json!([{"action": "produce", "patterns": ["orders"]}]));
     let views: [&[&str]; 6] = [
         &["topics", "describe", "orders"],
         &["schemas", "get", "orders"],

@@ -20,7 +20,8 @@ fn without_lease_age(json: &str) -> String {
 
 #[test]
 fn json_bodies_are_strict_on_every_route() {
-    let (_node, api) = Cluster::single();
+    let node = Cluster::secured(1, &[]);
+    let api = &node.apis[0];
     let orders = api.create("orders", json!({"partitions": 1}));
     api.create("audit", json!({}));
     api.create_user("anna", json!([]));

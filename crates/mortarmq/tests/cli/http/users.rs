@@ -168,13 +168,9 @@ fn a_change_to_a_user_reaches_every_node_within_a_moment() {
 }
 
 #[test]
-fn creating_a_user_does_not_turn_security_on() {
+fn an_open_node_creates_no_user() {
     let (_node, api) = Cluster::single();
-    api.create_user("anna", json!([]));
-    assert_eq!(column(&api.get("/v1/users").expect(200).json(), "username"), json!(["anna"]));
+    api.post("/v1/users", json!({"username": "anna", "password": "a password"})).expect_refused(403, "mortarmq init");
     let orders = api.login("anna", "wrong").create("orders", json!({}));
     assert_fields(&orders.get("").json(), json!({"owner": null}));
-    api.put("/v1/users/anna/grants", json!({"grants": produce_grant()})).expect(200);
-    api.put("/v1/users/anna/password", json!({"new_password": "new"})).expect(204);
-    api.delete("/v1/users/anna").expect(204);
 }

@@ -336,6 +336,12 @@ fn sighup_adds_and_removes_credentials_but_never_opens_the_node() {
 }
 
 #[test]
+fn an_open_node_creates_no_user() {
+    let (_cluster, api) = Cluster::single();
+    api.post("/v1/users", json!({"username": "anna", "password": "a password"})).expect_refused(403, "mortarmq init");
+}
+
+#[test]
 fn rejected_clients_cannot_flood_the_log() {
     let mut asker = Asker::new();
     let mut hello = bytes::BytesMut::new();
