@@ -56,7 +56,7 @@ def test_keys_need_consume(page, tmp_path):
         open_group(page, node)
         enter(page, "Token", token("shop"))
 
-        expect(page.get_by_text("Reading keys needs the consume grant")).to_be_visible()
+        expect(page.get_by_text("Reading keys needs the read grant")).to_be_visible()
         expect(page.get_by_text("acme")).to_have_count(0)
 
 

@@ -143,7 +143,7 @@ def test_a_producer_sees_only_its_tasks_and_neither_errors_nor_workers(page, tmp
 
         for path, text, buttons in [
             ("tasks", "1 task", []),
-            ("tasks/mail", "Reading errors needs the consume grant", ["Pause", "Retry 1 dead", "Run 1 retrying"]),
+            ("tasks/mail", "Reading errors needs the read grant", ["Pause", "Retry 1 dead", "Run 1 retrying"]),
             ("workers", "No worker to show", []),
             ("jobs", jobs["dead"], ["Cancel", "Retry", "Run now"]),
         ]:

@@ -10,7 +10,9 @@ use utoipa::ToSchema;
 pub enum Action {
     /// Publish to a topic.
     Produce,
-    /// Consume from a topic, settle and peek.
+    /// Read a topic's messages, jobs and errors, without changing any.
+    Read,
+    /// Consume from a topic and settle. It includes `Read`.
     Consume,
     /// Create a topic.
     Create,
@@ -23,6 +25,12 @@ impl Action {
     #[must_use]
     pub fn word(self) -> &'static str {
         self.into()
+    }
+
+    /// Whether a grant of this action on a topic also allows the other.
+    #[must_use]
+    pub fn includes(self, other: Self) -> bool {
+        self == other || (self, other) == (Self::Consume, Self::Read)
     }
 }
 

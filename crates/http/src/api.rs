@@ -4,7 +4,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 
 use mortarmq_admin_api::{BrokerStatus, Role, SqsConfig};
-use mortarmq_service::{Queue, QueueEdit};
+use mortarmq_service::{Caller, Queue, QueueEdit};
 use mortarmq_shard::NodeAddresses;
 use mortarmq_types::NodeId;
 
@@ -73,8 +73,8 @@ pub trait Process: Send + Sync + 'static {
     /// Whether the node is about to be removed from its cluster.
     fn is_draining(&self) -> bool;
 
-    /// The metrics of the process, in the Prometheus text format 0.0.4.
-    fn metrics(&self) -> Pin<Box<dyn Future<Output = String> + Send + '_>>;
+    /// The metrics of the process and of the topics that the caller may see, in the Prometheus text format 0.0.4.
+    fn metrics(&self, caller: Caller) -> Pin<Box<dyn Future<Output = String> + Send + '_>>;
 
     /// Counts a response by method, route template and status.
     fn count_request(&self, method: &'static str, route: &str, status: u16);

@@ -33,6 +33,9 @@ pub(crate) struct TopicGrantArgs {
     /// Allow publishing to this topic, or to a prefix ending in `*`; repeatable
     #[arg(long, value_name = "PATTERN")]
     produce: Vec<String>,
+    /// Allow reading the messages, jobs and metrics of matching topics, without changing any; repeatable
+    #[arg(long, value_name = "PATTERN")]
+    read: Vec<String>,
     /// Allow consuming from matching topics; repeatable
     #[arg(long, value_name = "PATTERN")]
     consume: Vec<String>,
@@ -44,7 +47,8 @@ pub(crate) struct TopicGrantArgs {
 impl TopicGrantArgs {
     /// The grants that the flags specify.
     pub(crate) fn lines(&self) -> impl Iterator<Item = GrantLine> {
-        let grants = [("produce", &self.produce), ("consume", &self.consume), ("create", &self.create)];
+        let grants =
+            [("produce", &self.produce), ("read", &self.read), ("consume", &self.consume), ("create", &self.create)];
         grants.into_iter().filter_map(|(action, patterns)| GrantLine::on(action, patterns))
     }
 }
@@ -69,7 +73,7 @@ impl GrantArgs {
         if grants.is_empty() {
             return Err(Failure::arguments(
                 format!("{whose} would have no permissions"),
-                "pass --produce, --consume or --create with a topic pattern, or --admin",
+                "pass --produce, --read, --consume or --create with a topic pattern, or --admin",
             ));
         }
         Ok(grants)

@@ -292,7 +292,7 @@ impl Rights {
     /// source may also consume its dead letters.
     #[must_use]
     pub fn may(&self, action: Action, topic: &str) -> bool {
-        self.is_admin() || self.grants_on(topic).any(|grant| grant.action == action)
+        self.is_admin() || self.grants_on(topic).any(|grant| grant.action.includes(action))
     }
 
     /// Whether a topic is visible. Any grant that matches it is enough.

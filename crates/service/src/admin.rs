@@ -1,6 +1,6 @@
 //! Queries and admin operations: the grant that each needs, and the limits on how many run at once.
 
-use mortarmq_admin_api::{LinkBalance, TaskView, TraceEvent};
+use mortarmq_admin_api::{LinkBalance, StatsView, TaskView, TraceEvent};
 use mortarmq_calls::refusal::unexpected_response;
 use mortarmq_calls::{
     AdminOperation, Audience, Call, CallReply, CallResponse, CatalogChange, Failure, FromResponse, Operation, Query,
@@ -44,6 +44,20 @@ impl Slots {
     }
 }
 
+impl Caller {
+    /// Removes the rows of the topics and exchanges on which the caller has no grant.
+    pub fn hide_in_stats(&self, view: &mut StatsView) {
+        view.topics.retain(|topic| self.rights.may_see(&topic.topic));
+        view.links.retain(|link| self.sees_link(link));
+        view.exchanges.retain(|row| self.rights.may_see(&row.exchange));
+    }
+
+    /// A link is part of the description of both its topics.
+    fn sees_link(&self, link: &LinkBalance) -> bool {
+        self.rights.may_see(&link.parent) || self.rights.may_see(&link.child)
+    }
+}
+
 impl Queue {
     /// Runs a query. Counters of topics that the caller may not see are left out, and so is consumers' error text unless the
     /// caller may consume. The list of topics is complete, so that the adapter can cut a page before it filters it.
@@ -61,11 +75,11 @@ impl Queue {
         let allowed = match (query.audience(), query.topic()) {
             (Audience::AnyGrant, None) => Ok(()),
             (Audience::AnyGrant, Some(topic)) => caller.require_visible(topic),
-            (Audience::Consumers, Some(topic)) => caller.require(Action::Consume, topic),
-            (Audience::Consumers, None) | (Audience::Admins, _) => caller.require_admin(),
+            (Audience::Readers, Some(topic)) => caller.require(Action::Read, topic),
+            (Audience::Readers, None) | (Audience::Admins, _) => caller.require_admin(),
         };
         let guarded = query.topic().filter(|_| !is_description(&query)).map(str::to_owned);
-        let may_consume = query.topic().is_some_and(|topic| caller.rights.may(Action::Consume, topic));
+        let may_read = query.topic().is_some_and(|topic| caller.rights.may(Action::Read, topic));
         let hides_workers = matches!(&query, Query::Groups { topic } if !caller.manages(&self.catalog(), topic));
 
         let run = async {
@@ -81,21 +95,15 @@ impl Queue {
         let refused = |failure| QueryReply { position: Position::default(), is_stale: false, result: Err(failure) };
         let mut reply = run.await.unwrap_or_else(refused);
 
-        // A link is part of the description of both its topics.
-        let is_visible = |link: &LinkBalance| [&link.parent, &link.child].iter().any(|end| caller.rights.may_see(end));
         match &mut reply.result {
             Ok(QueryResponse::Schedules(list)) => hide_messages(caller, &self.catalog(), &mut list.schedules),
             Ok(QueryResponse::Exchanges(views)) => views.retain(|view| caller.rights.may_see(&view.name)),
             Ok(QueryResponse::Family(names)) => names.retain(|name| caller.rights.may_see(name)),
             Ok(QueryResponse::Shards(view)) if !caller.rights.is_admin() => crate::shards::hide_names(caller, view),
-            Ok(QueryResponse::Stats(view)) => {
-                view.topics.retain(|topic| caller.rights.may_see(&topic.topic));
-                view.links.retain(is_visible);
-                view.exchanges.retain(|row| caller.rights.may_see(&row.exchange));
-            }
+            Ok(QueryResponse::Stats(view)) => caller.hide_in_stats(view),
             Ok(QueryResponse::Balance(view)) => {
                 view.paths.retain(|path| caller.rights.may_see(&path.topic));
-                view.links.retain(is_visible);
+                view.links.retain(|link| caller.sees_link(link));
                 view.exchanges.retain(|row| caller.rights.may_see(&row.exchange));
                 view.without_group.retain(|topic| caller.rights.may_see(&topic.topic));
             }
@@ -113,7 +121,7 @@ impl Queue {
                     error.take_if(|_| !may_read_errors(caller, &catalog, name));
                 }
             }
-            Ok(QueryResponse::Trace(view)) if !may_consume => view.events.iter_mut().for_each(remove_error_text),
+            Ok(QueryResponse::Trace(view)) if !may_read => view.events.iter_mut().for_each(remove_error_text),
             Ok(QueryResponse::Job(job)) => hide_texts(caller, &self.catalog(), job),
             Ok(_) | Err(_) => {}
         }

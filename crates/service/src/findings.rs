@@ -114,7 +114,7 @@ pub(crate) fn hide_in_findings(caller: &Caller, catalog: &Catalog, view: &mut Fi
 
 /// Whether the caller may read the errors of a topic's jobs, which often quote their messages.
 pub(crate) fn may_read_errors(caller: &Caller, catalog: &Catalog, topic: &str) -> bool {
-    caller.rights.may(Action::Consume, topic) && caller.check_lock(catalog, topic).is_ok()
+    caller.rights.may(Action::Read, topic) && caller.check_lock(catalog, topic).is_ok()
 }
 
 fn missing_replicas(shard: &ShardView, nodes: Option<&ClusterView>) -> Finding {

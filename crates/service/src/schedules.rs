@@ -249,7 +249,7 @@ fn shown(response: QueryResponse, caller: &Caller, catalog: &Catalog) -> Result<
 /// Empties the messages that the caller could not consume. A stored message is never empty.
 pub(crate) fn hide_messages(caller: &Caller, catalog: &Catalog, schedules: &mut [ScheduleStatus]) {
     for ScheduleStatus { stored, .. } in schedules {
-        if !caller.rights.may(Action::Consume, &stored.topic) || caller.check_lock(catalog, &stored.topic).is_err() {
+        if !caller.rights.may(Action::Read, &stored.topic) || caller.check_lock(catalog, &stored.topic).is_err() {
             let timing = stored.definition.timing.clone();
             Arc::make_mut(stored).definition = Arc::new(Definition { timing, ..Definition::default() });
         }

@@ -132,7 +132,7 @@ networkPolicy:
   operatorsFrom: []
 
 serviceMonitor:
-  # For the Prometheus Operator. /metrics requires a token; tokenSecret names a Secret in this namespace that holds it.
+  # For the Prometheus Operator. /metrics requires a token with the grant read on *; tokenSecret names a Secret in this namespace that holds it.
   # Targets get job="mortarmq", as ops/alerts.yaml expects. With TLS, tls.existingSecret needs a ca.crt; see above.
   enabled: false
   interval: 30s

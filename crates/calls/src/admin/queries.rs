@@ -101,7 +101,7 @@ table! {
     }
     /// The deepest keys of a fair group, without their text.
     Keys { topic: String, group: String } -> api::KeysView {
-        target: Target::Topic(topic), audience: Audience::Consumers
+        target: Target::Topic(topic), audience: Audience::Readers
     }
     /// The children of one topic.
     Children { topic: String } -> ChildrenView {
@@ -110,12 +110,12 @@ table! {
 
     /// At most `max` messages from the sequence `from` on, without leasing any.
     Peek { topic: String, partition: Partition, from: Seq, max: u32 } -> PeekView {
-        target: Target::Topic(topic), audience: Audience::Consumers
+        target: Target::Topic(topic), audience: Audience::Readers
     }
 
     /// A peek at the dead letters of the source topic `topic`. The sequence is that in the dead-letter topic.
     DeadLetters { topic: String, partition: Partition, from: Seq, max: u32 } -> DeadLettersView {
-        target: Target::Topic(topic), audience: Audience::Consumers
+        target: Target::Topic(topic), audience: Audience::Readers
     }
 
     /// The progress of a redrive or purge of the dead letters of the source topic `topic`.
@@ -240,8 +240,8 @@ table! {
 pub enum Audience {
     /// Those with any grant on the query's topic. A query without a topic is open to all, and the service filters its response.
     AnyGrant,
-    /// Those who may consume the query's topic.
-    Consumers,
+    /// Those who may read the query's topic.
+    Readers,
     /// Those with the `admin` grant.
     Admins,
 }

@@ -19,7 +19,7 @@ export function topKeys(signal, topic, group) {
     /** @type {GroupView} */
     const { settings } = await reader.get(topicPath(topic, "groups", group));
     if (!settings.fair) return "not fair";
-    if (!may("consume", topic)) return "forbidden";
+    if (!may("read", topic)) return "forbidden";
 
     /** @type {KeysView} */
     const { keys } = await reader.get(topicPath(topic, "groups", group, "keys"));
@@ -37,7 +37,7 @@ export function topKeys(signal, topic, group) {
 /** @type {(keys: KeyView[] | "not fair" | "forbidden") => Child} */
 function view(keys) {
   if (keys === "not fair") return undefined;
-  if (keys === "forbidden") return card(TITLE, muted("Reading keys needs the consume grant."));
+  if (keys === "forbidden") return card(TITLE, muted("Reading keys needs the read grant."));
   if (keys.length === 0) return card(TITLE, empty("No keys", "Only keys with a due or running message are listed."));
 
   const list = table(

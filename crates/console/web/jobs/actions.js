@@ -30,7 +30,7 @@ const name = ({ isTask, partition, sequence }) => (isTask ? "this job" : `messag
 export const changeGrant = ({ topic }) => (whyUnmanaged(topic) ? needs("consume", topic) : {});
 
 /** @type {(job: Target) => ReturnType<typeof needs>} */
-const copyGrant = ({ topic }) => needs(may("consume", topic) ? "produce" : "consume", topic);
+const copyGrant = ({ topic }) => needs(may("read", topic) ? "produce" : "read", topic);
 
 /** @type {(job: Target, label?: string) => HTMLElement} */
 export const runButton = (job, label = "Run now") =>

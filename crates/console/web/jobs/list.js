@@ -22,8 +22,8 @@ const NEWEST = "9".repeat(15);
 /** @type {(signal: AbortSignal, list: List, query: URLSearchParams) => HTMLElement} */
 export function jobList(signal, list, query) {
   const { topic, state } = list;
-  if (FINAL.has(state) && !may("consume", topic))
-    return empty("Not available", `Listing ${state} jobs needs the consume grant.`);
+  if (FINAL.has(state) && !may("read", topic))
+    return empty("Not available", `Listing ${state} jobs needs the read grant.`);
 
   const token = query.get("page_token") ?? undefined;
   const kept = Object.fromEntries([...query].filter(([name]) => name !== "page_token"));

@@ -32,7 +32,7 @@ export async function loadSaved(reader, { topic, group, jobId }) {
   /** @type {Map<string, string>} */
   const values = new Map();
   let warning;
-  const names = may("consume", topic) ? [undefined] : may("produce", topic) ? PUBLIC_NAMES : [];
+  const names = may("read", topic) ? [undefined] : may("produce", topic) ? PUBLIC_NAMES : [];
 
   for (const name of names) {
     if (jobId == null) break;

@@ -36,7 +36,10 @@ export function may(action, topic) {
     if (pattern === "/*") return !/^@.*:/.test(topic);
     return pattern.endsWith("*") ? topic.startsWith(pattern.slice(0, -1)) : topic === pattern;
   };
-  return identity.admin || identity.grants.some((grant) => grant.action === action && grant.patterns?.some(matches));
+  const enough = action === "read" ? ["read", "consume"] : [action];
+  return (
+    identity.admin || identity.grants.some((grant) => enough.includes(grant.action) && grant.patterns?.some(matches))
+  );
 }
 
 /**

@@ -107,9 +107,9 @@ function lastHour(task) {
 
 /** @type {(task: TaskView) => HTMLElement} */
 function failures({ name, error, jobs }) {
-  const none = may("consume", name)
+  const none = may("read", name)
     ? empty("No recent failure")
-    : empty("Not available", "Reading errors needs the consume grant.");
+    : empty("Not available", "Reading errors needs the read grant.");
   const text = error && [
     userBlock(error.text),
     h(

@@ -13,7 +13,8 @@ import { authorization, identity, remember } from "../lib/session.js";
 /** The grants that take patterns. @type {[Action, string, string][]} */
 const ACTIONS = [
   ["produce", "Produce", "Names or prefixes, separated by spaces, such as: orders emails.* @shop:*"],
-  ["consume", "Consume", "Also allows reading messages and changing jobs."],
+  ["read", "Read", "Allows reading messages, jobs and errors, without changing any."],
+  ["consume", "Consume", "Also allows reading, and changing jobs."],
   ["create", "Create", "Allows creating topics and exchanges."],
 ];
 

@@ -11,5 +11,9 @@ use crate::response::text;
     responses((status = 200, description = "The Prometheus text format.", body = String, content_type = "text/plain")),
 )]
 pub(crate) async fn answer(node: Context) -> Response {
-    text(StatusCode::OK, "text/plain; version=0.0.4; charset=utf-8", node.api.process.metrics().await)
+    text(
+        StatusCode::OK,
+        "text/plain; version=0.0.4; charset=utf-8",
+        node.api.process.metrics(node.caller.clone()).await,
+    )
 }

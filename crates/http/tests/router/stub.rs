@@ -121,7 +121,7 @@ impl Process for StubNode {
         false
     }
 
-    fn metrics(&self) -> Pin<Box<dyn Future<Output = String> + Send + '_>> {
+    fn metrics(&self, _: mortarmq_service::Caller) -> Pin<Box<dyn Future<Output = String> + Send + '_>> {
         Box::pin(async { String::new() })
     }
 

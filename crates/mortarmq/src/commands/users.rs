@@ -78,7 +78,7 @@ pub(crate) struct GrantedArgs {
     #[arg(long)]
     grant_admin: bool,
     /// Allow nothing
-    #[arg(long, conflicts_with_all = ["produce", "consume", "create", "grant_admin"])]
+    #[arg(long, conflicts_with_all = ["produce", "read", "consume", "create", "grant_admin"])]
     no_grants: bool,
     #[command(flatten)]
     user: UserArgs,
@@ -154,7 +154,7 @@ impl GrantedArgs {
         if grants.is_empty() && !self.no_grants {
             return Err(Failure::arguments(
                 "the user would have no permissions",
-                "pass --produce, --consume or --create with a topic pattern, or --grant-admin, or --no-grants",
+                "pass --produce, --read, --consume or --create with a topic pattern, or --grant-admin, or --no-grants",
             ));
         }
         Ok(grants)

@@ -10,7 +10,7 @@ use mortarmq_http::{Process, Readiness};
 use mortarmq_node::drive::DiskSpace;
 use mortarmq_node::drive::replica_dir;
 use mortarmq_node::{Gauges, NodeAddresses, Query, QueryResponse};
-use mortarmq_service::QueueEdit;
+use mortarmq_service::{Caller, QueueEdit};
 use mortarmq_shard::{APPLY_VERSION_MAX, NodeStatus};
 use mortarmq_types::{NodeId, ShardId};
 use tokio::sync::{Semaphore, oneshot, watch};
@@ -120,8 +120,8 @@ impl Process for AdminHandle {
         self.shared.status.is_draining.load(Ordering::Relaxed)
     }
 
-    fn metrics(&self) -> Pin<Box<dyn Future<Output = String> + Send + '_>> {
-        Box::pin(self.scrape())
+    fn metrics(&self, caller: Caller) -> Pin<Box<dyn Future<Output = String> + Send + '_>> {
+        Box::pin(self.scrape(caller))
     }
 
     fn count_request(&self, method: &'static str, route: &str, status: u16) {
@@ -134,13 +134,14 @@ impl Process for AdminHandle {
 }
 
 impl AdminHandle {
-    async fn scrape(&self) -> String {
+    async fn scrape(&self, caller: Caller) -> String {
         if !self.metrics_enabled {
             return "# metrics are disabled (metrics_enabled = false)\n".to_owned();
         }
         let _slot = self.scrapes.acquire().await;
         let gauges = self.gauges().await;
-        let stats = self.stats().await;
+        let mut stats = self.stats().await;
+        stats.iter_mut().for_each(|view| caller.hide_in_stats(view));
         let led = self.led_shards().await;
         let file_system = file_system(&self.data_dir).ok();
         let sent_to_peers = self.peers.statuses.sent_bytes();

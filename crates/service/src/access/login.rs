@@ -132,6 +132,7 @@ impl Caller {
         match action {
             _ if self.rights.may(action, topic) => Ok(()),
             Action::Admin => Err(forbidden("admin privileges required")),
+            Action::Read => Err(forbidden("read or consume not allowed on this topic")),
             Action::Produce | Action::Consume | Action::Create => {
                 Err(forbidden(&format!("{} not allowed on this topic", action.word())))
             }

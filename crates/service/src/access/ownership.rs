@@ -25,9 +25,9 @@ impl Rights {
     /// The owner that a topic must have for these rights to manage it; `None` if any will do.
     ///
     /// # Errors
-    /// `FORBIDDEN` without a grant on the name.
+    /// `FORBIDDEN` without a grant on the name other than `read`.
     pub fn required_owner(&self, topic: &str) -> Result<Option<&str>, Failure> {
-        if !self.may_see(topic) {
+        if ![Action::Produce, Action::Consume, Action::Create].iter().any(|action| self.may(*action, topic)) {
             return Err(not_owner());
         }
 

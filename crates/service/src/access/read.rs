@@ -105,10 +105,10 @@ pub(crate) fn check_grant(Grant { action, patterns }: &Grant) -> Result<(), Stri
         Action::Admin if !patterns.is_empty() => {
             return Err("the admin action takes no patterns; remove them".to_owned());
         }
-        Action::Produce | Action::Consume | Action::Create if patterns.is_empty() => {
+        Action::Produce | Action::Read | Action::Consume | Action::Create if patterns.is_empty() => {
             return Err("a grant needs patterns: topic names, or prefixes followed by *".to_owned());
         }
-        Action::Produce | Action::Consume | Action::Create | Action::Admin => {}
+        Action::Produce | Action::Read | Action::Consume | Action::Create | Action::Admin => {}
     }
     match patterns.iter().find(|pattern| !is_pattern(pattern)) {
         Some(bad) => Err(format!(

@@ -49,7 +49,7 @@ impl Queue {
         first: JobAddress,
         mut selection: JobSelection,
     ) -> Result<JobList, Failure> {
-        selection.includes_messages &= caller.rights.may(Action::Consume, &first.topic);
+        selection.includes_messages &= caller.rights.may(Action::Read, &first.topic);
         let JobSelection { filter, limit, .. } = selection;
         let JobPositions { topic, group, found, next } = self.find_positions(caller, &first, filter, limit).await?;
         let first = JobAddress { group: Some(group), incarnation: Some(topic), ..first };

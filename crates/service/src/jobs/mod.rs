@@ -77,7 +77,7 @@ fn address(stored: &Stored, (partition, seq): (Partition, Seq)) -> JobAddress {
 /// Removes the texts of a job that the caller may not read. An error often quotes the message, but a result is meant for its producer.
 pub(crate) fn hide_texts(caller: &Caller, catalog: &Catalog, job: &mut JobResponse) {
     job.view.worker.take_if(|_| !caller.manages(catalog, &job.view.topic));
-    if caller.rights.may(Action::Consume, &job.view.topic) {
+    if caller.rights.may(Action::Read, &job.view.topic) {
         return;
     }
 

@@ -26,7 +26,7 @@ impl Queue {
     /// The progress of a job. It reads no result.
     ///
     /// # Errors
-    /// Unless the caller may produce or consume.
+    /// Unless the caller may produce or read.
     pub async fn progress(&self, caller: &Caller, job: JobAddress) -> Result<(Position, Progress), Failure> {
         let (_, value) = self.saved_value(caller, job.clone(), PROGRESS).await?;
         let (position, awaited) = self.saved_value(caller, job, WAITING_FOR).await?;

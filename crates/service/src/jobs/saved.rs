@@ -14,7 +14,7 @@ impl Queue {
     /// The last value of each name that a job has saved, or of one name. A worker skips steps by it, so it is never stale.
     ///
     /// # Errors
-    /// Unless the caller may consume. A producer may read `progress` and `waiting_for`.
+    /// Unless the caller may read. A producer may read `progress` and `waiting_for`.
     pub async fn saved_values(
         &self,
         caller: &Caller,
@@ -24,7 +24,7 @@ impl Queue {
     ) -> Result<QueryReply<SavedValues>, Failure> {
         let is_public = name.as_deref().is_some_and(|name| PUBLIC_NAMES.contains(&name));
         if !(is_public && caller.rights.may(Action::Produce, &job.topic)) {
-            caller.require(Action::Consume, &job.topic)?;
+            caller.require(Action::Read, &job.topic)?;
         }
 
         let reply = self.query(caller, queries::Saved { job, name, max_bytes }).await;

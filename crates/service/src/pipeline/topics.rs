@@ -106,7 +106,7 @@ impl Pipeline {
         let is_allowed = match action {
             Action::Produce => topic.may_produce,
             Action::Consume => topic.may_consume,
-            Action::Create | Action::Admin => false,
+            Action::Read | Action::Create | Action::Admin => false,
         };
         if is_allowed { Ok(()) } else { Err(forbidden(action, &topic.name)) }
     }

@@ -336,9 +336,26 @@ fn sighup_adds_and_removes_credentials_but_never_opens_the_node() {
 }
 
 #[test]
-fn an_open_node_creates_no_user() {
-    let (_cluster, api) = Cluster::single();
-    api.post("/v1/users", json!({"username": "anna", "password": "a password"})).expect_refused(403, "mortarmq init");
+fn the_read_grant_shows_messages_and_metrics_and_changes_nothing() {
+    let cluster = Cluster::secured(1, &[]);
+    let admin = &cluster.apis[0];
+    let [orders, _] = ["orders", "hidden"].map(|name| admin.create(name, json!({"partitions": 1})));
+    orders.post("/produce", r#""secret""#).expect(202);
+    let watcher = admin.create_user("watcher", json!([{"action": "read", "patterns": ["orders"]}]));
+    orders.patch(json!({"owner": "watcher"})).expect(200);
+
+    let listed = watcher.get("/v1/topics/orders/jobs?state=pending&include_messages=true").expect(200).json();
+    assert_eq!(listed["jobs"][0]["message"]["payload"], "secret");
+    let job = format!("/v1/jobs/{}", listed["jobs"][0]["id"].as_str().unwrap());
+    watcher.get(&format!("{job}/saved")).expect(200);
+    for route in [&format!("{job}/cancel"), "/v1/topics/orders/purge", "/v1/topics/orders/produce"] {
+        watcher.post(route, json!({})).expect(403);
+    }
+    watcher.topic("orders").consume("").expect(403);
+    watcher.delete("/v1/topics/orders").expect(403);
+
+    let metrics = watcher.get("/metrics").expect(200).text;
+    assert!(metrics.contains("orders") && !metrics.contains("hidden\""), "{metrics}");
 }
 
 #[test]
