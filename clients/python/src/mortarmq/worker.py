@@ -24,7 +24,7 @@ from ._consumer.handler import (
     warn_if_suspicious,
 )
 from ._consumer.leases import ACK, RELEASE, Lease, Settlement
-from ._consumer.runtime import Tasks, Threads, is_current
+from ._consumer.runtime import Tasks, Threads, complete, is_current
 from ._consumer.signals import remove_event_loop_handlers, reset_in_children, stop_on_signals
 from ._durations import Duration, milliseconds, seconds
 from ._fork import ProcessId, process_id
@@ -236,7 +236,7 @@ class Worker(_BaseWorker[Client, object]):
             with HandlerCall(lease):
                 result = self._handler(message)
 
-        return Threads.run(consumer.commit(lease, result)) if isinstance(result, Publish) else ACK
+        return complete(consumer.commit(lease, result)) if isinstance(result, Publish) else ACK
 
 
 class AsyncWorker(_BaseWorker[AsyncClient, Awaitable[object]]):

@@ -63,17 +63,8 @@ class Threads:
         self._client = client
         self._waiters: dict[Callable[[], None], Condition] = {}
 
-    @staticmethod
-    def run(coroutine: Coroutine[Any, Any, T]) -> T:
-        """Runs it on this thread."""
-        try:
-            coroutine.send(None)
-        except StopIteration as end:
-            return cast(T, end.value)
-        raise AssertionError("the coroutine has awaited something other than this runtime")
-
     def spawn(self, loop: Coroutine[Any, Any, None]) -> threading.Thread:
-        thread = threading.Thread(target=self.run, args=(loop,), name="mortarmq", daemon=True)
+        thread = threading.Thread(target=complete, args=(loop,), name="mortarmq", daemon=True)
         thread.start()
         return thread
 
@@ -145,6 +136,15 @@ class Tasks(Heartbeat):
     def close(self) -> None:
         self._timer.cancel()
         self._blocking_client.close()
+
+
+def complete(coroutine: Coroutine[Any, Any, T]) -> T:
+    """Runs a coroutine on this thread. Everything that it awaits must block instead of suspending."""
+    try:
+        coroutine.send(None)
+    except StopIteration as end:
+        return cast(T, end.value)
+    raise AssertionError("a blocking coroutine has suspended")
 
 
 def is_current(task: asyncio.Task[None]) -> bool:

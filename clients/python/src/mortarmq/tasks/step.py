@@ -20,6 +20,7 @@ from collections.abc import Awaitable, Callable, Iterable
 from datetime import datetime, timedelta
 from typing import Any, Concatenate, Literal, ParamSpec, Protocol, TypeAlias, TypeVar, cast, overload
 
+from .._consumer.runtime import complete
 from .._durations import Duration, milliseconds, seconds
 from ..errors import Postpone, Reject
 from ._codec import JSON, result_converter
@@ -31,7 +32,7 @@ from ._steps.attempt import AttemptSteps
 from ._steps.base import Steps, check_name, now_ms
 from ._steps.inline import direct_call, is_on_event_loop
 from ._steps.loop import Done
-from ._steps.open_step import AsyncStep, Ending, OpenStep, complete
+from ._steps.open_step import AsyncStep, Ending, OpenStep
 from ._steps.saved import MISSING
 from .job import Job
 from .task import Enqueuer

@@ -293,12 +293,3 @@ class AsyncStep(OpenStep):
 
     def _abandonment(self) -> BaseException:
         return asyncio.CancelledError()
-
-
-def complete(coroutine: Coroutine[Any, Any, T]) -> T:
-    """Runs the coroutine of a blocking step."""
-    try:
-        coroutine.send(None)
-    except StopIteration as stop:
-        return cast(T, stop.value)
-    raise AssertionError("a blocking step has awaited something")
