@@ -25,8 +25,8 @@ class Case:
     dead_worker: int | None = None
     """The worker that has lost the job without a chance to save."""
     has_refused_save: bool = False
-    has_lost_lease_by_chance: bool = False
-    """An overloaded machine lets leases expire, which is a second interruption."""
+    lost_turns: set[str] = field(default_factory=set)
+    """The further runs that could not save, because an overloaded machine has cost them their lease or process."""
 
     def events(self, event: str) -> list[dict]:
         return [line for line in self.lines if line["event"] == event]
@@ -79,8 +79,10 @@ def _check_repeats(case: Case) -> Iterator[Violation]:
 
 
 def _may_repeat(case: Case, call: dict) -> bool:
-    """Whether the interruption has ended the call's run, and has thereby kept the call from being saved."""
-    if case.kind in ("failure", "outage"):
+    """Whether an interruption has ended the call's run, and has thereby kept the call from being saved."""
+    if call["turn"] in case.lost_turns:
+        return True
+    if case.kind == "failure":
         interrupted = {it["turn"] for it in case.events("reached")}
         raised = {it["key"] for it in case.events("raised") if it["turn"] == call["turn"]}
         return call["turn"] in interrupted and call["key"] in raised

@@ -34,7 +34,8 @@ _GRACE_USED = 0.8
 _IDLE_MAX_S = 30
 """Jobs that leave no record for this long will never end."""
 _REFUSALS = (503, 0, LOSE_RESPONSE)
-_LATE_RENEWAL = re.compile("not renewed in time|has lost its lease")
+_REPLACED = re.compile(r"(?:worker|process) (\d+) .*is replaced")
+_CLOCK_ERROR_S = 0.005
 _TAG = re.compile(rb"case-(\d+)-")
 _PORTS_LOCK = threading.Lock()
 _EVENTS = ("enter", "reached", "call", "raised", "returned", "commit", "child")
@@ -99,11 +100,22 @@ class _Runner:
         for case in self._unfinished(cases):
             case.status = self._site.status(case.job)
             self._site.node.http("POST", "/v1/jobs/cancel", {"ids": [case.job], "running": True})
-        log = first.log()
-        is_overloaded = "is replaced" in log or (kind == "kill" and bool(_LATE_RENEWAL.search(log)))
-        for case in filter(check, cases):
-            expiries = [it for it in self._site.leases(case.job) if it.outcome == "lease_expired"]
-            case.has_lost_lease_by_chance = is_overloaded or len(expiries) > (case.dead_worker is not None)
+        if lease_s == _LEASE_S:
+            for case in filter(check, cases):
+                case.lost_turns = self._lost_turns(case, first)
+
+    def _lost_turns(self, case: Case, worker: Worker) -> set[str]:
+        """The runs on this worker whose lease the broker has let expire, and the last in each replaced process."""
+        entries = [it for it in case.events("enter") if it["worker"] == worker.number]
+        replaced = set(map(int, _REPLACED.findall(worker.log())))
+        lost = set({it["pid"]: it["turn"] for it in entries if it["pid"] in replaced}.values())
+
+        leases = self._site.leases(case.job)
+        for entry in entries:
+            lease = [it for it in leases if it.start <= entry["time"] + _CLOCK_ERROR_S][-1]
+            if lease.outcome == "lease_expired":
+                lost.add(entry["turn"])
+        return lost
 
     def _enqueue(self, numbers: list[int]) -> None:
         cases = [self._running[number] for number in numbers]

@@ -23,9 +23,13 @@ DEAD = {"state_name": "dead", "cause": "rejected", "last_error": "the job went p
 
 
 def rule_broken_by(program: dict, history: str, kind: str = "none", **status: object) -> str | None:
-    """A record is `TURN EVENT KEY DETAIL`. Each turn has a worker of its own, and a kill or stall hits the first."""
+    """A record is `TURN EVENT KEY DETAIL`. Each turn has a worker of its own, and a kill or stall hits the first.
+
+    With the kind `chance`, the first turn has lost its lease.
+    """
     model = Model(program)
     case = Case(0, program, model, kind, dead_worker=1 if kind in ("kill", "stall") else None)
+    case.lost_turns = {"1"} if kind == "chance" else set()
     case.status = {"state_name": "done", "result": {"outputs": model.result}} | status
 
     for text in filter(None, history.split(", ")):
@@ -43,6 +47,11 @@ def rule_broken_by(program: dict, history: str, kind: str = "none", **status: ob
         (RUN, "kill", "1 enter, 1 call a, 2 call a, 3 call a", LIVED),
         (RUN, "kill", "1 enter, 1 call a, 1 returned a, 2 call a", PASSED),
         (RUN, "stall", "1 enter, 2 call a, 2 returned a, 1 call a", PASSED),
+        (RUN, "chance", "1 call a, 2 call a", None),
+        (RUN, "chance", "1 call a, 2 call a, 3 call a", LIVED),
+        (RUN, "chance", "1 call a, 1 returned a, 2 call a", PASSED),
+        (RACE, "chance", "1 call r.then slow, 2 call r.then fast", "a race has two winners"),
+        (RUN, "outage", "1 call a, 1 reached, 1 raised a, 2 call a", LIVED),
         (RUN, "failure", "1 call a, 1 reached, 1 raised a, 2 call a", None),
         (RUN, "outage", "1 call a, 1 reached, 2 call a", LIVED),
         (CATCH, "kill", "1 enter, 1 call card, 1 raised card, 2 call card, 2 call a card", None),

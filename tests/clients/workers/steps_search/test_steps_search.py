@@ -54,6 +54,8 @@ def test_interruptions_change_no_outcome(style, tmp_path, seeds, kinds_per_point
     ends = Counter(it.status["state_name"] for it in cases)
     failed = len({case.seed for case, _ in failures})
     print(f"{len(seeds)} programs, {failed} failed; jobs: {dict(ends)}, interruptions: {dict(reached)}")
+    if excused := Counter(it.kind for it in cases if it.lost_turns and not check(it)):
+        print(f"jobs that repeated an unsaved step after a second interruption by chance: {dict(excused)}")
     if failures:
         pytest.fail(report(runner, failures), pytrace=False)
 
@@ -79,20 +81,9 @@ def variant_of(case: Case, program: dict) -> Case:
     return Case(case.seed, program, Model(program), case.kind, case.point)
 
 
-def find_failures(runner: Runner, cases: list[Case], reruns: int = 2) -> list[tuple[Case, Violation]]:
+def find_failures(runner: Runner, cases: list[Case]) -> list[tuple[Case, Violation]]:
     runner(cases)
-
-    failures, disturbed = [], []
-    for case in cases:
-        if not (violation := check(case)):
-            continue
-        if reruns and case.has_lost_lease_by_chance:
-            disturbed.append(variant_of(case, case.program))
-        else:
-            failures.append((case, violation))
-    if disturbed:
-        print(f"{len(disturbed)} jobs broke a rule after a second interruption by chance, and run again")
-    return failures + (find_failures(runner, disturbed, reruns - 1) if disturbed else [])
+    return [(case, violation) for case in cases if (violation := check(case))]
 
 
 def report(runner: Runner, failures: list[tuple[Case, Violation]]) -> str:
@@ -129,7 +120,7 @@ def shrink(runner: Runner, smallest: dict[str, tuple[Case, Violation]]) -> dict[
         variants = [variant_of(case, program) for case in examples for program in reductions(case.program)]
 
         open_rules = set()
-        for failure in find_failures(runner, [it for it in variants if has_its_point(it)], reruns=0):
+        for failure in find_failures(runner, [it for it in variants if has_its_point(it)]):
             if (rule := failure[1].rule) in smallest and cost(failure) < cost(smallest[rule]):
                 smallest[rule] = failure
                 open_rules.add(rule)
