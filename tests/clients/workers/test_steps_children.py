@@ -223,6 +223,7 @@ def test_a_start_that_lost_against_a_timer_loses_again(steps, proxy, keep):
 
     assert steps.result(job)[0] == [None, "x"]
     assert len(steps.site.messages("child")) == 1
+    assert steps.saved(job)["one"].keys() == {"$step", "ids"}
 
 
 def test_a_start_that_won_a_race_wins_again_and_its_child_is_canceled(steps):

@@ -27,6 +27,15 @@ def pause() -> dict:
     return seq(start("pause", delay_ms=HOUR_MS), wait("pause"))
 
 
+def winner_after_a_kill(steps, race: dict, others: list[dict]) -> object:
+    """Kills the job's process in the step that follows the race, and opens the gate."""
+    job = steps.enqueue(op("together", script=[*others, seq(race, run("fallback", hold()))]))
+    until(lambda: "fallback" in steps.steps_run(job))
+    os.kill(steps.wait_until_held(job)["pid"], signal.SIGKILL)
+    steps.open()
+    return steps.result(job)[0][-1][0]
+
+
 def check_refused(steps, job: str, *phrases: str) -> None:
     status = steps.death(job)
     reason = status["last_error"].partition("\n")[0]
@@ -133,13 +142,30 @@ def test_a_step_that_lost_against_a_timer_and_has_not_ended_loses_after_a_kill(s
     child = steps.enqueue(hold(), task="child")
     slow = {"run": run("slow", hold()), "sleep": sleep("slow", 700), "wait": op("wait", name="slow", ids=[child])}
     race = op("race", script=[slow[kind], seq(op("work", ms=400), text(1))], keep=True)
-    # The running step keeps a pause from suspending the job.
-    job = steps.enqueue(op("together", script=[run("busy", hold()), seq(race, run("fallback", hold()))]))
-    until(lambda: "fallback" in steps.steps_run(job))
-    os.kill(steps.wait_until_held(job)["pid"], signal.SIGKILL)
-    steps.open()
+    # The running step keeps a pause from suspending the job. The timer of the race is not the first to overtake.
+    others = [run("busy", hold()), seq(op("work", ms=100), run("early"))]
+    assert winner_after_a_kill(steps, race, others) == [None, "x"]
 
-    assert steps.result(job)[0][1][0] == [None, "x"]
+
+def test_a_start_that_lost_against_a_timer_and_has_no_response_loses_after_a_kill(steps, proxy):
+    def hold_start(data):
+        if b"/parent/start" in data:
+            until((steps.site.directory / "gate").exists)
+
+    steps.serve()
+    proxy.inspect = hold_start
+    race = op("race", script=[start("one"), seq(op("work", ms=400), text(1))], keep=True)
+    assert winner_after_a_kill(steps, race, []) == [None, "x"]
+    assert len(steps.site.messages("child")) == 1
+
+
+@python_only
+def test_a_timer_that_fires_as_another_step_ends_overtakes_every_open_step(steps):
+    """Only the clock tells Python what has caused a step. Here the timer seems to fire at the end of `other`."""
+    steps.serve()
+    timer = op("together", script=[run("other", op("work", ms=500), value="x"), op("work", ms=300)])
+    race = seq(op("work", ms=50), op("race", script=[run("slow", hold()), timer], keep=True))
+    assert winner_after_a_kill(steps, race, [run(f"busy {it}", hold()) for it in range(6)]) == [None, ["x", None]]
 
 
 @pytest.mark.parametrize("keep", [False, True])
@@ -239,9 +265,8 @@ def test_children_inherit_the_key_unless_it_would_hold_them_up(steps):
     assert [it.get("key") for it in steps.site.messages("ordered")] == [None]
 
 
-@python_only
 def test_a_stopping_worker_lets_a_job_go_on_for_most_of_the_grace_period(steps):
-    worker = steps.serve("--grace=4")
+    worker = steps.serve(grace_s=4)
     short = steps.enqueue(hold(), run("a"), op("save", name="cursor", value=1), run("b"))
     long = steps.enqueue(hold(), *(run(str(it), op("work", ms=100)) for it in range(60)))
     for job in (short, long):

@@ -41,10 +41,9 @@ export class Steps implements Step {
     return await this.#run.step<"value", T>(name, "value", async (turn, saved) => {
       if (saved) return this.#run.replay(turn, saved, saved.value);
 
-      turn.onOvertaken = () => {
-        turn.onOvertaken = undefined;
-        this.#saved.setForm(turn.name, { $step: "open", order: turn.order });
-      };
+      this.#run.overtakes.watch(turn, (order) => {
+        this.#saved.setForm(turn.name, { $step: "open", order });
+      });
       return this.#run.perform(turn, async () => {
         const value = await this.#call(turn.name, action as () => unknown, options.use);
         return { form: { $step: "value", value }, value, isAdvance: true };
@@ -226,12 +225,13 @@ export class Steps implements Step {
       // The broker saves the value, so the order has a name of its own.
       const orderName = hiddenName(turn.name, "order");
       await this.#saved.fetch(orderName);
-      const order = saved?.order ?? (this.#saved.get(orderName) as Order | undefined);
+      const order = await this.#run.overtakes.resolve(
+        saved?.order ?? (this.#saved.get(orderName) as Order | undefined),
+      );
       turn.saved = order;
-      turn.onOvertaken = () => {
-        turn.onOvertaken = undefined;
-        this.#saved.set(orderName, turn.order);
-      };
+      this.#run.overtakes.watch(turn, (later) => {
+        this.#saved.set(orderName, later);
+      });
 
       if (saved) {
         if (call === "map") checkInputs(turn.name, saved, inputs);

@@ -7,6 +7,7 @@ import { enclosure, type RunningStep } from "./enclosure.js";
 import { restoreError, saveError } from "./saved/errors.js";
 import { currentBranch, Failures, type Unsaved } from "./failures.js";
 import type { Host } from "./host.js";
+import { Overtakes } from "./overtakes.js";
 import { Reporter } from "./progress.js";
 import { Refusal } from "./refusal.js";
 import { hiddenName, Scope } from "./saved/names.js";
@@ -32,6 +33,7 @@ export class Run {
   readonly saved: SavedValues;
   readonly reporter: Reporter;
   readonly turns = new Turns(this.#handlePauses.bind(this));
+  readonly overtakes: Overtakes;
   readonly #host: Host;
   /** Identifies this run's steps in `enclosure`. */
   readonly #owner: object;
@@ -51,6 +53,7 @@ export class Run {
     this.#owner = owner;
     this.saved = new SavedValues(host);
     this.reporter = new Reporter(this.saved);
+    this.overtakes = new Overtakes(this.saved, this.turns);
   }
 
   /** That of the calling code. */
@@ -106,7 +109,7 @@ export class Run {
       if (!(await this.#begin(name, turn.hasOvertaken))) return await this.#abandon(turn);
 
       const saved = this.saved.find<keyof Forms>(name, kind, "error", "open");
-      if (saved?.$step === "open") turn.saved = saved.order;
+      if (saved?.$step === "open") turn.saved = await this.overtakes.resolve(saved.order);
       const found = saved?.$step === "open" ? undefined : saved;
       if (kind === "wait") await this.#reachWait(name, found !== undefined);
       else if (found) this.reporter.skip(name);
@@ -196,6 +199,7 @@ export class Run {
     if (isNew) {
       await this.turns.end(turn);
       await this.turns.handOver(turn);
+      turn.onDeferred?.();
     } else {
       await this.turns.replay(turn, form.order);
     }

@@ -14,6 +14,8 @@ export interface Order {
   begun?: string[];
   /** For how long the step was open, which bounds the wait for those. */
   ms?: number;
+  /** For a step without a result, the name of the value that may have a later `begun` and `ms`. */
+  latest?: string;
 }
 
 /** A sleep or a wait that is not over. */
@@ -47,7 +49,9 @@ export class Turn {
   /** The order from an earlier run. */
   saved: Order | undefined;
   /** Saves `order` when `begun` has grown, so that no later run lets the step win a race that it has lost. */
-  onOvertaken: (() => void) | undefined;
+  onOvertaken: ((overtaker: Turn) => void) | undefined;
+  /** Is called when it has ended with a result that may never be saved. */
+  onDeferred: (() => void) | undefined;
   /** Set when its round has ended, after which it no longer pauses. */
   isAbandoned = false;
   onRemoved: (() => void) | undefined;
@@ -95,6 +99,13 @@ export class Turns {
 
   constructor(onPaused: OnPaused) {
     this.#onPaused = onPaused;
+  }
+
+  readonly hasOpenSteps = (): boolean => this.#open.size > 0;
+
+  /** Whether a step that has overtaken this one in an earlier run has yet to begin. */
+  isHeld({ saved }: Turn): boolean {
+    return this.#mayHold && (saved?.begun?.some((name) => !this.#begun.has(name)) ?? false);
   }
 
   open(name: string, prefix: string): Turn {
@@ -203,7 +214,7 @@ export class Turns {
       if (!other.prefix.startsWith(turn.prefix)) continue;
       other.begun = [...other.begun.slice(1 - BEGUN_MAX), turn.name];
       if (!other.onOvertaken) continue;
-      other.onOvertaken();
+      other.onOvertaken(turn);
       turn.hasOvertaken = true;
     }
   }
@@ -267,11 +278,11 @@ export class Turns {
   }
 
   /** A deploy may have removed the steps that a result waits for, so that wait has a limit. */
-  #isDue({ overlaps, saved, openedAt }: Turn): boolean {
-    if (overlaps && this.#isReacting) return false;
-    if (!saved?.begun || !this.#mayHold || saved.begun.every((name) => this.#begun.has(name))) return true;
+  #isDue(turn: Turn): boolean {
+    if (turn.overlaps && this.#isReacting) return false;
+    if (!this.isHeld(turn)) return true;
 
-    const leftMs = openedAt + (saved.ms ?? 0) + HOLD_MARGIN_MS - performance.now();
+    const leftMs = turn.openedAt + (turn.saved?.ms ?? 0) + HOLD_MARGIN_MS - performance.now();
     this.#mayHold = leftMs > 0;
     if (!this.#mayHold) return true;
     clearTimeout(this.#holdTimer);

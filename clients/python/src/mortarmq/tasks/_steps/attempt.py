@@ -61,7 +61,7 @@ class AttemptSteps(Steps):
         earlier = None if saved is MISSING else saved.pop("overtaken", None)
         if saved != record:
             self.put(step.name, record | ({"overtaken": earlier} if earlier else {}))
-        self.order.await_result(step, record, earlier)
+        await self.order.await_result(step, record, earlier)
         with saving_cancel(step):
             await self._pause(step, Suspension(until_ms), until_ms)
             return await step.place(record)

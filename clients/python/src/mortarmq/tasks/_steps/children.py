@@ -13,8 +13,9 @@ from ..job import Job
 from .base import Payload
 from .cancels import save_cancel, wait_for_cancel
 from .open_step import Ending, OpenStep
+from .outcomes import hidden_name
 from .run import fail, replay_error
-from .saved import MISSING, children_record
+from .saved import MISSING
 
 if TYPE_CHECKING:
     from ..task import Enqueuer
@@ -23,6 +24,8 @@ T = TypeVar("T")
 
 JOBS_MAX = 1000
 _INPUTS_BYTES_MAX = 16 << 20
+_STARTED = {"$step": "started"}
+"""The record that has the order of a start."""
 
 
 async def start(
@@ -35,7 +38,11 @@ async def start(
     """Starts one job for each input. Without `inputs` it starts one job, and its result is no list."""
     async with step:
         payloads, digest = _encode(step.name, task, inputs, args, kwargs)
+        # Only the value that the broker has saved links a job to its children, so nothing may replace it.
+        step.record_name = hidden_name(step, "order")
+        record = {} if (record := await step.read(step.record_name)) is MISSING else record
         if (saved := await step.find("children")) is MISSING:
+            await step.steps.order.await_result(step, {"$step": "open"}, record.get("overtaken"))
             await step.steps.release_if_stopping(step)
             try:
                 jobs = await _store(step, task, payloads, digest)
@@ -55,7 +62,7 @@ async def start(
         else:
             jobs = [Job(job_id, task._registry) for job_id in saved["ids"]]
             _add_to_round(step, jobs)
-            await _replay(step, saved)
+            await _replay(step, record)
         return Ending(jobs[0] if inputs is None else jobs)
 
 
@@ -64,33 +71,35 @@ async def _store(
 ) -> list[Job[Any]]:
     """A cancellation cannot undo the request, so it takes effect afterwards, and is saved like that of a `run`."""
     steps = step.steps
-    record: dict[str, Any] = {}
+    is_stored = False
 
     async def store() -> list[Job[Any]]:
+        nonlocal is_stored
         jobs = await step.offload(steps.start, step.name, task, payloads, digest)
         _add_to_round(step, jobs)
-        record.update(children_record([job.id for job in jobs], digest))
-        await step.place(record)
+        is_stored = True
+        await step.place(_STARTED)
         return jobs
 
     try:
         return await step.finish(store())
     except asyncio.CancelledError:
-        if record:
-            save_cancel(step, record | {"canceled_ms": steps.order.elapsed_ms})
+        if is_stored:
+            save_cancel(step, {"$step": "canceled", "ms": steps.order.elapsed_ms})
         raise
 
 
-async def _replay(step: OpenStep, saved: dict[str, Any]) -> None:
-    if "canceled_ms" in saved:
-        await wait_for_cancel(step, saved["canceled_ms"])
-    if "order" in saved:
-        return await step.replay(saved)
+async def _replay(step: OpenStep, record: dict[str, Any]) -> None:
+    if record.get("$step") == "canceled":
+        await wait_for_cancel(step, record["ms"])
+    if "order" in record:
+        return await step.replay(record)
 
     # The order is a second save, which a failure may have prevented. The function has then never had the jobs.
+    await step.steps.order.await_result(step, {"$step": "open"}, record.get("overtaken"))
     if not step.is_own:
         await step.let_others_act()
-    return await step.place(saved)
+    return await step.place(_STARTED)
 
 
 def _add_to_round(step: OpenStep, jobs: list[Job[Any]]) -> None:

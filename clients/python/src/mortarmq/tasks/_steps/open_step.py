@@ -83,6 +83,8 @@ class OpenStep:
         self.own_name = name
         self.name = self.prefix + name
         """The name under which it is saved."""
+        self.record_name = self.name
+        """The name of its `record` and `open_record`. The broker saves a start, so there it is a further one."""
         self.is_hidden = is_hidden
         """Whether it is a part of a loop, whose name needs no check."""
         self.is_cursor = False
@@ -145,7 +147,7 @@ class OpenStep:
 
         if saved is MISSING:
             if kind in ("run", "wait"):
-                self.steps.order.await_result(self, {"$step": "open"}, earlier)
+                await self.steps.order.await_result(self, {"$step": "open"}, earlier)
             if is_last:
                 self.steps.values.catch_up()
             self.steps.order.stop_replaying(self)
@@ -170,23 +172,21 @@ class OpenStep:
         await self.steps.order.replay(self, position, earlier)
         await self.steps.order.take_turn(self)
 
-    async def place(self, saved: dict[str, Any]) -> None:
+    async def place(self, record: dict[str, Any]) -> None:
         """Returns when it is the turn of a result that is saved without an order. It adds one if that matters."""
         order = self.steps.order
-        await order.place(self, saved if self.overtaken or order.has_overlapped(self) else None)
+        await order.place(self, record if self.overtaken or order.has_overlapped(self) else None)
         if self.record:
             await self.offload(self.steps.values.flush)
         await order.take_turn(self)
 
     def put(self) -> None:
         assert self.record is not None
-        self.steps.put(self.name, self.ordered(self.record), advances=self.record["$step"] == "value")
+        self.steps.put(self.record_name, self.ordered(self.record), advances=self.record["$step"] == "value")
 
-    def put_open(self) -> bool:
-        """Returns whether it is known to have no result."""
-        if self.open_record:
-            self.steps.put(self.name, {**self.open_record, "overtaken": self.overtaken})
-        return self.open_record is not None
+    def put_open(self, overtaken: Position) -> None:
+        assert self.open_record is not None
+        self.steps.put(self.record_name, {**self.open_record, "overtaken": overtaken})
 
     def ordered(self, record: dict[str, Any]) -> dict[str, Any]:
         return {**record, "order": self.position} if self.position else record

@@ -5,12 +5,15 @@ holds its result until that has happened again. A step that has not ended saves 
 after a timer, and a later run holds its new result until that one has begun.
 """
 
-import itertools
+import functools
+import secrets
 import threading
 import time
 from collections import defaultdict
 from collections.abc import Callable, Hashable
-from typing import TYPE_CHECKING, Any, TypedDict
+from typing import TYPE_CHECKING, Any, NotRequired, TypedDict
+
+from .saved import MISSING
 
 if TYPE_CHECKING:
     from .open_step import OpenStep
@@ -19,9 +22,7 @@ _HOLD_MARGIN = 1.0
 _FAILED_MAX = 3
 """Failed steps are usually saved together, so each needs only its nearest predecessors."""
 _REACTION_TIME = 0.001
-"""A step that begins this soon after the beginning or end of another is probably caused by that, and by no timer."""
-_DOUBTED_MAX = 4
-"""How many of the oldest steps such a step still overtakes. All of them would make a large pool expensive."""
+"""Steps that begin or end within this time of each other form a burst, as under `gather`."""
 _NO_REPLAY = "no replay"
 
 
@@ -32,6 +33,8 @@ class Position(TypedDict):
     """The last step that had begun."""
     ms: int
     """The time from the run's first step to this one's end."""
+    latest: NotRequired[str]
+    """For a step without a result, the name of the value that may have a later position."""
 
 
 class Order:
@@ -39,9 +42,17 @@ class Order:
 
     def __init__(self) -> None:
         self._started_at = time.monotonic()
-        self._open: dict[OpenStep, int] = {}
-        """Each has the number of its burst: the steps that begin or end in close succession, as under `gather`."""
-        self._burst = 0
+        self._open: set[OpenStep] = set()
+        self._burst: dict[OpenStep, None] = {}
+        """The open steps that have begun in this burst, whose steps do not overtake each other."""
+        self._ahead: dict[OpenStep, None] = {}
+        """The open steps of earlier bursts that this run has not overtaken yet."""
+        self._held: defaultdict[str, list[OpenStep]] = defaultdict(list)
+        """The steps that an earlier run has overtaken, by the name of the step that has yet to do so again."""
+        self._marked: defaultdict[str, set[OpenStep]] = defaultdict(set)
+        """The steps that this run has saved as overtaken and that still have no result, by their prefix."""
+        self._latest: dict[str, Position] = {}
+        """The last step that has overtaken those in `_marked`, by their prefix."""
         self._changed_at = 0.0
         self._last_ended_in: object = None
         """The branch of the last step that has ended in this burst."""
@@ -70,7 +81,10 @@ class Order:
             step.has_begun_beside_others = bool(self._open)
             if not self._open:
                 self._after, self._last_turn_ms = [], None
-            self._open[step] = self._burst
+            self._open.add(step)
+            self._burst[step] = None
+            for name in list(self._held) if self._is_obsolete else [step.name]:
+                self._ahead |= dict.fromkeys(self._open.intersection(self._held.pop(name, ())))
             self._replaying.add(step)
             self._has_ended[step.name] = False
             self._last_begun = step.name
@@ -83,18 +97,33 @@ class Order:
             self._changed_at = time.monotonic()
             return has_put
 
-    def await_result(self, step: "OpenStep", record: dict[str, Any], earlier: Position | None) -> None:
+    async def await_result(self, step: "OpenStep", record: dict[str, Any], earlier: Position | None) -> None:
         """Notes that a step has no result yet. It is saved as `record` if another overtakes it.
 
         Args:
             earlier: Where an earlier run has overtaken it.
         """
+        if earlier and "latest" in earlier:
+            earlier = earlier.copy()
+            earlier = _later_of(earlier, await step.read(earlier.pop("latest")))
+
         with self._lock:
             step.open_record = record
-            if earlier:
-                step.overtaken = earlier
-            elif step.overtaken:
-                step.put_open()
+            was_overtaken, step.overtaken = step.overtaken, earlier or step.overtaken
+            if earlier and self._is_held(step):
+                self._burst.pop(step, None)
+                self._ahead.pop(step, None)
+                self._held[earlier["begun"]].append(step)
+            elif was_overtaken:
+                step.overtaken = was_overtaken
+                self._mark_overtaken(step)
+
+    def give_up_result(self, step: "OpenStep") -> None:
+        """Follows an end that may never be saved. A later run must not hold the step for those that begin after it."""
+        with self._lock:
+            if step.overtaken and step in self._marked[step.prefix]:
+                step.put_open(_later_of(step.overtaken, self._latest.get(step.prefix, MISSING)))
+            self._stop_awaiting(step)
 
     def has_overlapped(self, step: "OpenStep") -> bool:
         return step.has_begun_beside_others or self._last_begun != step.name
@@ -133,7 +162,9 @@ class Order:
         await self._wait(step, lambda: _NO_REPLAY if self._replaying else None)
 
         with self._lock:
-            step.open_record = None
+            if record is None:
+                self.give_up_result(step)
+            self._stop_awaiting(step)
             if step.overtaken and self._is_held(step):
                 step.position = step.overtaken
             elif step.overtaken or self.has_overlapped(step):
@@ -155,7 +186,8 @@ class Order:
         with self._lock:
             if step not in self._open:
                 return
-            del self._open[step]
+            self._open.remove(step)
+            self._stop_awaiting(step)
             self._note_change()
             self._last_ended_in = step.branch
             self._queue.pop(step, None)
@@ -168,27 +200,48 @@ class Order:
         with self._lock:
             self._has_ended.pop(name, None)
 
-    def _note_change(self) -> bool:
-        """Returns whether the burst goes on."""
+    def _stop_awaiting(self, step: "OpenStep") -> None:
+        step.open_record = None
+        self._burst.pop(step, None)
+        self._ahead.pop(step, None)
+        self._marked[step.prefix].discard(step)
+
+    def _note_change(self) -> None:
         before, self._changed_at = self._changed_at, time.monotonic()
-        if self._changed_at - before < _REACTION_TIME:
-            return True
-        self._burst += 1
-        self._last_ended_in = None
-        return False
+        if self._changed_at - before >= _REACTION_TIME:
+            self._ahead |= self._burst
+            self._burst.clear()
+            self._last_ended_in = None
 
     def _overtake(self, step: "OpenStep") -> bool:
-        is_reaction = self._note_change()
+        """Any step may be caused by a timer, unless it follows the end of another in the same branch."""
+        self._note_change()
         if step.branch is self._last_ended_in:
             return False
 
-        has_put = False
-        for other, burst in itertools.islice(self._open.items(), _DOUBTED_MAX if is_reaction else None):
-            # The steps of a round do not begin again once it has ended.
-            if burst != self._burst and other.prefix.startswith(step.prefix) and not self._is_held(other):
-                other.overtaken = {"after": [], "begun": step.name, "ms": self.elapsed_ms}
-                has_put |= other.put_open()
-        return has_put
+        # The steps of a round do not begin again once it has ended, so they overtake only each other.
+        position: Position = {"after": [], "begun": step.name, "ms": self.elapsed_ms}
+        for other in [it for it in self._ahead if it.prefix.startswith(step.prefix)]:
+            del self._ahead[other]
+            other.overtaken = position
+            self._mark_overtaken(other)
+
+        prefixes = [prefix for prefix, marked in self._marked.items() if marked and prefix.startswith(step.prefix)]
+        for prefix in prefixes:
+            self._latest[prefix] = position
+            step.steps.values.put(prefix + self._latest_name, position)
+        return bool(prefixes)
+
+    def _mark_overtaken(self, step: "OpenStep") -> None:
+        """Saving each open step again at every overtake would make a large pool expensive, so they share one value."""
+        if step.open_record and step.overtaken:
+            step.put_open({**step.overtaken, "latest": step.prefix + self._latest_name})
+            self._marked[step.prefix].add(step)
+
+    @functools.cached_property
+    def _latest_name(self) -> str:
+        """Differs in each run, because a run that is still catching up must not replace the value of an earlier one."""
+        return f"${secrets.token_hex(16)}.order"
 
     def _is_held(self, step: "OpenStep") -> bool:
         """Whether the step that has overtaken it in an earlier run has yet to begin."""
@@ -231,3 +284,8 @@ class Order:
     def _wake(self, obstacle: Hashable) -> None:
         for step in self._waiters.pop(obstacle, ()):
             step.wake()
+
+
+def _later_of(position: Position, other: Position) -> Position:
+    """Both are of one run. The `other` may be `MISSING`."""
+    return position if other is MISSING or other["ms"] < position["ms"] else other

@@ -96,5 +96,5 @@ def get_outcomes(values: SavedValues, step: OpenStep, head: dict[str, Any]) -> l
 
 
 def hidden_name(step: OpenStep, suffix: int | str) -> str:
-    """The name of a further value of a wait. Its length does not depend on the wait's own name."""
+    """The name of a further value of a step. Its length does not depend on the step's own name."""
     return f"{step.prefix}${hashlib.sha256(step.name.encode()).hexdigest()[:32]}.{suffix}"

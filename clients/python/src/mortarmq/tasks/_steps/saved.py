@@ -126,7 +126,9 @@ class SavedValues(Values):
         self._asked: set[str] = set()
         """The names that were read one by one."""
         self._request_lock = threading.Lock()
-        """One request is in flight at most, so the saves of concurrent steps share the next one."""
+        """One read or save is in flight at most, so the saves of concurrent steps share the next one."""
+        self._start_lock = threading.Lock()
+        """The broker takes a start for a repeat if a later one has overtaken it. A save may overtake it."""
         self._saves = 0
         self._progress_timer: threading.Timer | None = None
         self._progress_due_at = 0.0
@@ -174,7 +176,7 @@ class SavedValues(Values):
     ) -> list[str] | None:
         """Stores children, and saves their ids in the same commit. Returns `None` while their topic is moving."""
         if not payloads:
-            self.put(name, children_record([], digest))
+            self.put(name, _children_record([], digest))
             self.flush()
             return []
 
@@ -182,7 +184,7 @@ class SavedValues(Values):
         job = self._execution.message
 
         def send(messages: list[Outgoing]) -> Operation[list[str] | None]:
-            request = start_children(job, self._saves, name, digest, task.name, encode_batch(messages))
+            request = start_children(job, number, name, digest, task.name, encode_batch(messages))
             try:
                 return cast(list[str], (yield request)["ids"])
             except MortarMQError as error:
@@ -190,13 +192,14 @@ class SavedValues(Values):
                     raise
                 return None
 
-        with self._request_lock:
-            # A retry from a step hides what was saved after it, so the saves keep their order.
-            self._flush()
-            self._saves += 1
+        with self._start_lock:
+            with self._request_lock:
+                # A retry from a step hides what was saved after it, so the saves keep their order.
+                self._flush()
+                number = self._saves = self._saves + 1
             ids = self._write(lambda: task._store_all(payloads, send), task._registry.client)
         if ids:
-            self._keep(name, _encode(name, children_record(ids, digest)))
+            self._keep(name, _encode(name, _children_record(ids, digest)))
         return ids
 
     def unsaved(self) -> list[bytes]:
@@ -315,7 +318,7 @@ class SavedValues(Values):
             self._execution.log.warning("cannot save its progress: %s", error.args[0])
 
 
-def children_record(ids: list[str], digest: str | None) -> dict[str, Any]:
+def _children_record(ids: list[str], digest: str | None) -> dict[str, Any]:
     """The value that the broker saves for a start."""
     return {"$step": "children", "ids": ids} | ({"digest": digest} if digest else {})
 
