@@ -170,19 +170,32 @@ def test_a_job_that_outlasts_its_first_lease_begins_a_step_even_on_a_full_disk(s
     shop.assert_done_at_once(job)
 
 
-@pytest.mark.parametrize("names", [["charge"], ["charge", "ship", "wrap"]], ids=["alone", "concurrent"])
-@pytest.mark.parametrize("outage", ["down", "frozen"])
-def test_finished_steps_outlast_an_outage_that_is_longer_than_their_lease(shop, outage, names):
+@pytest.mark.parametrize(
+    ("outage", "early", "late"),
+    [
+        ("down", ["charge"], []),
+        ("down", ["charge", "ship"], ["wrap"]),
+        ("frozen", [], ["charge"]),
+        ("frozen", ["charge", "ship", "wrap"], []),
+    ],
+    ids=["down, finished", "down, both", "frozen, running", "frozen, finished"],
+)
+def test_steps_outlast_an_outage_that_is_longer_than_their_lease(shop, outage, early, late):
+    """The `early` steps end at the start of the outage, and the `late` ones after the length of a lease."""
     shop.serve()
+    names = early + late
     job = shop.begin("order", [names, ["thank"]], *names)
     if outage == "down":
         shop.node.kill()
     else:
         shop.node.send_signal(signal.SIGSTOP)
-    shop.finish(*names)
+    shop.finish(*early)
+    time.sleep(LEASE_S + 2)
+    shop.let_go(*(f"{name}.inside" for name in late))
+    time.sleep(0.5)
+    assert "thank" not in shop.names("began")
 
     # The restart also drops the requests that a frozen node has received.
-    time.sleep(LEASE_S + 3)
     shop.restart_node()
     shop.assert_done_at_once(job)
     assert shop.names("began") == sorted([*names, "thank"])
@@ -291,7 +304,9 @@ def test_a_stopping_worker_releases_a_job_whose_save_a_full_disk_refuses(shop):
     worker.process.terminate()
     assert worker.process.wait(20) == 0
     assert shop.site.leases(job)[0].outcome == "released"
-    assert "its finished work is not stored" in worker.log()
+    (warning,) = (line for line in worker.log().splitlines() if "is not stored" in line)
+    assert job in warning
+    assert 'may repeat the step "charge"' in warning
 
 
 @both_languages

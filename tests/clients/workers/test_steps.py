@@ -276,3 +276,18 @@ def test_a_crash_inside_a_step_repeats_only_that_step(steps):
 
     steps.result(job)
     assert steps.steps_run(job) == ["first", "second", "second"]
+
+
+def test_a_worker_that_is_cut_off_stops_a_step_only_when_the_broker_says_so(steps, proxy):
+    """Code outside steps is stopped after one lease length, since no finished work is lost with it."""
+    steps.serve(lease_s=2)
+    inside, outside = steps.enqueue(run("slow", hold())), steps.enqueue(run("quick"), hold())
+    for job in (inside, outside):
+        steps.wait_until_held(job)
+    proxy.inspect = lambda data: 0
+
+    until(lambda: steps.lines("middleware", outside) and steps.site.status(inside)["state_name"] != "running")
+    time.sleep(0.3)
+    assert not steps.lines("middleware", inside)
+    proxy.inspect = lambda data: None
+    assert until(lambda: steps.lines("middleware", inside))[0]["failed"]

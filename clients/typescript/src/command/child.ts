@@ -23,6 +23,9 @@ import { INPUT_FD, OUTPUT_FD, PARENT } from "./protocol.js";
 import type { Assignment, ChildMessage, Parent, ParentMessage, Role, Settings, SupervisedOptions } from "./protocol.js";
 import { CAN_READ_MEMORY, killGroup } from "./system.js";
 
+/** The parent must get these even if the process blocks or crashes next. */
+const URGENT_REPORTS: Report["type"][] = ["started", "stepping", "advanced", "answered", "concluded"];
+
 /** @param signals Has the signals that this process has got itself. */
 export async function runChild(args: Arguments, assignment: Assignment, signals: Set<string>): Promise<void> {
   startWatchdog(assignment.parentPid);
@@ -62,7 +65,7 @@ class ParentLink implements Parent {
   }
 
   readonly report = (report: Report): void => {
-    if (["started", "advanced", "answered", "concluded"].includes(report.type)) this.#sender.sendNow(report);
+    if (URGENT_REPORTS.includes(report.type)) this.#sender.sendNow(report);
     else this.#sender.send(report);
   };
 

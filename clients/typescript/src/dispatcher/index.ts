@@ -138,6 +138,7 @@ export class Dispatcher {
 
     await this.#conditions.until(() => !this.#canSettle || this.#isSettled(), this.#nodes.timeoutMs);
     for (const job of this.#jobs.held) job.slots?.conclude(job, false);
+    for (const job of this.#jobs.writing) this.#writer.warnOfLoss(job, "the broker has not responded");
     if (this.#jobs.held.size > 0) this.#warn("some jobs are not settled; they return when their leases end");
     this.#running.abort();
     this.#conditions.check();

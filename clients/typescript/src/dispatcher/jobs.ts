@@ -43,6 +43,8 @@ export class Job {
   unansweredSince = Infinity;
   /** The finished work that its runner has left behind, which is stored before its settlement. */
   writes: readonly Write[] = [];
+  /** Whether a step may be running or unsaved, so that stopping the job would repeat work. */
+  isInStep = false;
   /** Whether its function has returned a transaction. */
   isCommitting = false;
   interruption: { cause: Interruption; at: number } | undefined;

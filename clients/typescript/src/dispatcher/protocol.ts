@@ -83,6 +83,8 @@ export type Report =
   | { type: "answered"; serial: number; key: number }
   /** The broker has saved a new step, and so counts this attempt as the first. */
   | { type: "advanced"; serial: number }
+  /** Precedes the function of a step, and is withdrawn some time after the last step has ended. */
+  | { type: "stepping"; serial: number; isInStep: boolean }
   /** Its function has returned a transaction, so it is too late to stop it. */
   | { type: "committing"; serial: number }
   /** Answers `conclude`. */

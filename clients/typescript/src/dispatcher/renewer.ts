@@ -46,9 +46,12 @@ export class Renewer {
     await Promise.all(requests);
   }
 
-  /** Stops the jobs whose leases may have ended. A worker cannot tell a network partition from an outage. */
+  /**
+   * Stops the jobs whose leases may have ended, since a worker cannot tell a network partition from an outage.
+   * No outage expires a lease, so a job in a step has lost its lease only when the broker says so.
+   */
   expire(now: number): void {
-    const expired = [...this.#jobs.held].filter((job) => job.deadline < now);
+    const expired = [...this.#jobs.held].filter((job) => job.deadline < now && !job.isInStep);
     this.#lose(expired, "they were not renewed in time");
   }
 

@@ -139,6 +139,9 @@ export class Slots {
       case "advanced":
         restartAttempts(job.fields);
         break;
+      case "stepping":
+        job.isInStep = report.isInStep;
+        break;
       case "committing":
         job.interruption = undefined;
         job.isCommitting = true;

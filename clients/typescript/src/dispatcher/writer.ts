@@ -32,6 +32,13 @@ export class Writer {
     }
   }
 
+  warnOfLoss({ subject, fields, writes }: Job, cause: string): void {
+    const names = writes.flatMap(({ body }) => Object.keys((body as { values?: object }).values ?? {}));
+    const steps = [...new Set(names)].filter((name) => !NO_STEP.test(name)).map((name) => `the step "${name}"`);
+    const problem = `may repeat ${steps.join(", ") || "itself"}, because its finished work is not stored`;
+    this.#log.warn(`${subject} ${problem}: ${cause}`, fields);
+  }
+
   /** Returns nothing if the write must be repeated. */
   async #store(job: Job, write: Write, signal: AbortSignal): Promise<boolean | undefined> {
     try {
@@ -43,9 +50,11 @@ export class Writer {
       const isAcked = error instanceof StaleLeaseError && error.acked;
       if (isTransient(error) && !(code && this.isHurried)) return undefined;
 
-      const warning = `${job.subject} may repeat itself, because its finished work is not stored: ${problem}`;
-      if (!isAcked) this.#log.warn(warning, job.fields);
+      if (!isAcked) this.warnOfLoss(job, problem);
       return false;
     }
   }
 }
+
+/** The names of the values that steps save beside their own. */
+const NO_STEP = /^(progress|waiting_for|(.*\/)?\$[^/]*)$/;

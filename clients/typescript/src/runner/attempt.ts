@@ -26,7 +26,7 @@ export interface Work extends TaskInfo {
 /** What an attempt needs of its runner. */
 export interface Services {
   log: Log;
-  /** A report of `started`, `advanced`, `answered` or `concluded` must have left the process when this returns. */
+  /** A report of `started`, `stepping`, `advanced`, `answered` or `concluded` must have left the process when this returns. */
   report: (report: Report) => void;
   newSteps: (attempt: Attempt) => Steps;
 }

@@ -5,6 +5,7 @@ import { CANCELLATION_MS } from "../consumer/index.js";
 import { LEASE_MIN_MS } from "../consumer/leases.js";
 import type { Log } from "../dispatcher/log.js";
 import { monotonicMs, subjectOf, type Write } from "../dispatcher/protocol.js";
+import { HEARTBEAT_MS } from "../dispatcher/slots.js";
 import { MortarMQError, StaleLeaseError } from "../errors.js";
 import { backOff } from "../outage.js";
 import { isFromProxy, isTransient, path, send, type Request } from "../request.js";
@@ -18,6 +19,8 @@ export class StepRequests {
   readonly #controller = new AbortController();
   /** Concurrent steps share one renewal. */
   #renewing: Promise<void> | undefined;
+  /** Is set for as long as the dispatcher takes the job to be in a step. */
+  #stepTimer: NodeJS.Timeout | undefined;
 
   constructor(client: Client, attempt: Attempt, log: Log) {
     this.#client = client;
@@ -37,6 +40,23 @@ export class StepRequests {
 
   close(): void {
     this.#controller.abort();
+  }
+
+  /**
+   * Keeps the dispatcher from stopping the job merely because its lease cannot be renewed, until no step is open.
+   * That is checked only now and then, since a report for each step would slow down a job with many.
+   */
+  beginStep(hasOpenSteps: () => boolean): void {
+    if (this.#stepTimer) return;
+    const { serial } = this.#attempt;
+    this.#attempt.report({ type: "stepping", serial, isInStep: true });
+
+    this.#stepTimer = setInterval(() => {
+      if (hasOpenSteps()) return;
+      clearInterval(this.#stepTimer);
+      this.#stepTimer = undefined;
+      this.#attempt.report({ type: "stepping", serial, isInStep: false });
+    }, HEARTBEAT_MS).unref();
   }
 
   /**

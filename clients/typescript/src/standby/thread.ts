@@ -128,7 +128,7 @@ class Renewer {
     for (let index = shared.ended.indexOf(0); shared.deadlines[index]; index = shared.ended.indexOf(0, index + 1)) {
       const deadline = shared.deadlines[index] ?? 0;
       const leaseMs = shared.lengthsMs[index] ?? 0;
-      const isDue = now < deadline && deadline < now + leaseMs / 2;
+      const isDue = deadline < now + leaseMs / 2;
       const topic = this.#topicAt(shared, index);
       const isHung = blockedMs > Math.max(BLOCKED_LEASES_MAX * leaseMs, topic.timeoutMs ?? 0);
       if (isDue && !isHung) slots.push({ topic, shared, index });

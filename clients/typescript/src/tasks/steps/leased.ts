@@ -61,6 +61,10 @@ export class LeasedJob implements Host {
 
   readonly confirmLease = (): Promise<void> | undefined => this.#requests.confirmLease();
 
+  beginStep(hasOpenSteps: () => boolean): void {
+    this.#requests.beginStep(hasOpenSteps);
+  }
+
   isOutOfTime(stepMs: number): boolean {
     const { stoppingSince } = this.#attempt;
     if (stoppingSince === undefined) return false;

@@ -124,6 +124,8 @@ class Execution:
         self._slot: Future[None] | None = None
         # `stop` must not take this lock: its caller holds the dispatcher's, which a report takes inside this one.
         self._waits_lock = threading.Lock()
+        self._is_in_step = False
+        """As it was last reported, under `_waits_lock`."""
 
     @property
     def log(self) -> JobLog:
@@ -182,6 +184,22 @@ class Execution:
     def report_return(self) -> None:
         """Comes before anything slow that follows the function, which must not count toward its timeout."""
         self._report(("returned", self.number))
+
+    def begin_step(self) -> None:
+        """Keeps the dispatcher from stopping the job merely because its lease cannot be renewed."""
+        with self._waits_lock:
+            if not self._is_in_step:
+                self._is_in_step = True
+                self._report(("stepping", self.number, True))
+
+    def report_end_of_steps(self) -> None:
+        """Undoes `begin_step` if no step is open. A report for each step would slow down a job with many."""
+        if not self._is_in_step:
+            return
+        with self._waits_lock:
+            if self.steps and not self.steps.open:
+                self._is_in_step = False
+                self._report(("stepping", self.number, False))
 
     def advance(self) -> None:
         """Follows the save of a step that has succeeded, with which the broker has begun to count attempts again."""

@@ -114,6 +114,8 @@ class Runner:
     def send_heartbeat(self) -> None:
         """Also reports the jobs that wait for the broker. Do not call it inside the dispatcher's monitor."""
         report_slow_waits(lambda execution: execution.host is self.host)
+        for execution in self._executions.copy().values():
+            execution.report_end_of_steps()
         if self._loop is None:
             self._report(("heartbeat", 0.0, None))
         else:

@@ -129,6 +129,7 @@ class AttemptSteps(Steps):
         self._execution.message.check_lease()
 
     async def confirm_lease(self, step: OpenStep) -> None:
+        self._execution.begin_step()
         if may_lack_lease(self._execution):
             await step.offload(confirm_lease, self._execution)
 

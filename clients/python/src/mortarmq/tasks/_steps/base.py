@@ -233,7 +233,7 @@ class Steps(ABC):
         """Raises if the job was told to stop."""
 
     async def confirm_lease(self, step: OpenStep) -> None:  # noqa: B027
-        """Asks the broker if the lease may have ended, because another run may then have saved the step."""
+        """Precedes a step's function. If the lease may have ended, another run may have saved the step."""
 
     def check_no_follow_ups(self, name: str) -> None:  # noqa: B027
         """Precedes a save that lets a later run skip code outside steps."""

@@ -1,7 +1,6 @@
 """The named values of a job: their limits, and how an attempt reads and saves them under its lease."""
 
 import json
-import re
 import threading
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
@@ -14,7 +13,7 @@ from ...errors import LeaseLostError, MortarMQError, Reject, StaleLeaseError
 from ...message import Outgoing, encode_batch
 from .._runner.execution import Execution
 from .._runner.step_requests import perform
-from .._status import PROGRESS, WAITING_FOR, read_saved
+from .._status import NO_STEP, PROGRESS, WAITING_FOR, read_saved
 from .._worker.protocol import VALUE_BYTES_MAX
 
 if TYPE_CHECKING:
@@ -36,7 +35,6 @@ _FIRST_READ_BYTES = 2048
 _READ_BYTES = 4096
 """The cost that is assumed for a read by name."""
 _PROGRESS_INTERVAL = 1.0
-_NO_STEP = re.compile(rf"{PROGRESS}|{WAITING_FOR}|(.*/)?\$[^/]*")
 
 
 class _Change(NamedTuple):
@@ -233,7 +231,7 @@ class SavedValues(Values):
             with self._lock:
                 self._count, self._size = newest["names"], newest["bytes"]
                 self._add(newest["values"])
-                self._unreached = {it for it in newest["values"] if not _NO_STEP.fullmatch(it)}
+                self._unreached = {it for it in newest["values"] if not NO_STEP.fullmatch(it)}
                 if newest["partial"] and not self._unreached:
                     self._unreached = {"$unread"}
                 self._has_newest, self._has_all = True, not newest["partial"]

@@ -4,6 +4,7 @@
 
 - A job has a slot from its dispatch until its code has stopped, except while it waits for a result or the broker.
 - A lease counts from the start of its request, and no job starts after its lease may have ended.
+- No outage expires a lease, so a job in a step has lost its lease only when the broker says so.
 - A job is settled only after the broker has taken or refused its finished work.
 - Its lease is renewed until the broker has confirmed its settlement.
 - A free slot goes first to a job whose wait is over, then to a suspect, and only then to a new job.
@@ -175,6 +176,8 @@ class Dispatcher(ABC):
                 attempt.has_returned = True
             elif event[0] == "advanced":
                 restart_attempts(attempt.message)
+            elif event[0] == "stepping":
+                attempt.is_in_step = event[2]
             elif event[0] == "waiting":
                 self._record_wait(attempt)
             elif event[0] == "unanswered":
@@ -445,7 +448,7 @@ class Dispatcher(ABC):
             if now >= attempt.stop_by and attempt.runner and attempt.started_at is not None and not attempt.is_stuck:
                 attempt.is_stuck = True
                 self._handle_stuck(attempt, attempt.runner, now)
-        elif now >= attempt.lease_ends_at:
+        elif now >= attempt.lease_ends_at and not attempt.is_in_step:
             self.stop_job(attempt, "lost lease", now)
         elif now >= self.grace_ends_at:
             self.stop_job(attempt, "grace", now)

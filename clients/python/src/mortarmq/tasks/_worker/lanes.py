@@ -110,6 +110,8 @@ class Lanes:
             self._closed.set()
             for attempt in self._leases.held:
                 attempt.conclude(is_stored=False, is_answered=False)
+            for attempt in self._leases.writing:
+                attempt.warn_of_lost_writes("the broker has not responded")
             if self._leases.held:
                 log.warning(
                     "these jobs are not settled, and return when their leases end: %s",
@@ -229,7 +231,7 @@ class Lanes:
             if isinstance(error, TRANSIENT) and not (error.code and monotonic() >= self._dispatcher.grace_ends_at):
                 return None
             if not (isinstance(error, StaleLeaseError) and error.acked):
-                attempt.log.warning("may repeat itself, because its finished work is not stored: %s", error.args[0])
+                attempt.warn_of_lost_writes(error.args[0])
             return False
         return True
 

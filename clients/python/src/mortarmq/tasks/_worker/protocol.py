@@ -91,6 +91,8 @@ Event = (
     | tuple[Literal["resuming"], int]
     # A step has succeeded, so the lease is on attempt 1 again.
     | tuple[Literal["advanced"], int]
+    # Whether it is in a step. That is reported before a step's function begins, and withdrawn at a later heartbeat.
+    | tuple[Literal["stepping"], int, bool]
     # It waits for a request, which has this key and began at this time. The event is repeated if the writes change.
     | tuple[Literal["unanswered"], int, int, float, list[Write]]
     # The broker has taken or refused the request with this key.

@@ -1,11 +1,13 @@
 """A dispatcher's records of its attempts and runners. All times are by `clock.monotonic`."""
 
+import json
 import math
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from itertools import chain
 from typing import Any, Literal
 
+from .._status import NO_STEP
 from .logs import JobLog
 from .protocol import Command, Conclusion, Settlement, TaskInfo, Write
 
@@ -42,6 +44,8 @@ class Attempt:
     unanswered_since: float = math.inf
     writes: list[Write] = field(default_factory=list)
     """The finished work that its runner has left behind, which is stored before its settlement."""
+    is_in_step: bool = False
+    """Whether a step may be running or unsaved, so that stopping the job would repeat work."""
     has_returned: bool = False
     """Whether its function has ended, so that it is too late to stop it."""
     is_delayed: bool = False
@@ -72,6 +76,11 @@ class Attempt:
     def has_unsaved_steps(self) -> bool:
         writes = chain(self.writes, *self.unanswered.values())
         return any(query.get("settle") == "save" for _, query, _ in writes)
+
+    def warn_of_lost_writes(self, cause: str) -> None:
+        names = (name for _, _, body in self.writes for name in json.loads(body).get("values", ()))
+        steps = ", ".join(f'the step "{name}"' for name in dict.fromkeys(names) if not NO_STEP.fullmatch(name))
+        self.log.warning("may repeat %s, because its finished work is not stored: %s", steps or "itself", cause)
 
     def conclude(self, *, is_stored: bool, is_answered: bool = True) -> None:
         """Logs a fatal attempt, and has an outcome announced."""
