@@ -646,7 +646,17 @@ async def under_timeout(pause, seconds):
         await pause
 
 
+async def in_group(pause, beside=None):
+    async with asyncio.TaskGroup() as group:
+        group.create_task(pause)
+        if beside:
+            await beside()
+
+
 TIMERS = {
+    "group": lambda pause, seconds: under_timeout(in_group(pause), seconds),
+    "busy group": lambda pause, seconds: under_timeout(in_group(pause, asyncio.Event().wait), seconds),
+    "group in wait_for": lambda pause, seconds: asyncio.wait_for(in_group(pause), seconds),
     "timeout": under_timeout,
     "wait_for": asyncio.wait_for,
     "wait": lambda pause, seconds: asyncio.wait([asyncio.ensure_future(pause)], timeout=seconds),
@@ -684,6 +694,17 @@ def test_a_timer_of_a_middleware_or_of_another_branch_allows_a_suspension(app):
             await asyncio.gather(step.asleep("nap", DAY), beside)
         finally:
             beside.cancel()
+
+    job = parent.enqueue()
+    app.drain(raise_errors=True)
+    assert job.status()["state_name"] == "delayed"
+
+
+@pytest.mark.parametrize("timer", [under_timeout, asyncio.wait_for])
+def test_a_timer_inside_the_block_of_a_task_group_allows_a_suspension(app, timer):
+    @app.task
+    async def parent() -> None:
+        await in_group(step.asleep("nap", DAY), lambda: timer(asyncio.Event().wait(), 60))
 
     job = parent.enqueue()
     app.drain(raise_errors=True)

@@ -2,6 +2,7 @@
 // tests/clients/workers has the cases that both languages share.
 
 import assert from "node:assert/strict";
+import { once } from "node:events";
 import { test } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
 import { inherits, inspect } from "node:util";
@@ -19,7 +20,7 @@ async function finish(handler, { app = newApp().app, skipDelays = true } = {}) {
   let runs = 0;
   const task = app.task(newName(), { maxAttempts: 3 }, (_input, job) => {
     const note = (name, action = () => name) => job.step.run(name, () => (effects.push(name), action()));
-    return handler({ ...job, step: job.step, note, run: ++runs });
+    return handler({ ...job, step: job.step, signal: job.signal, note, run: ++runs });
   });
   const job = await task.enqueue();
   await app.drain({ skipDelays, raiseErrors: false });
@@ -280,6 +281,29 @@ test("a job goes on after a race that a sleep has lost", async () => {
     await app.task(newName(), (_input, { step }) => raced({ step, note: (it) => step.run(it, () => it) }))(),
     "work",
   );
+});
+
+test("a race of a wait against a timer ends in time, or is refused", async () => {
+  const late = await newApp().app.task(newName(), fail).enqueue();
+  const race = (combinator, ms) =>
+    finish(({ step }) => Promise[combinator]([step.wait("approval", late), sleep(ms, "timer", { ref: false })]));
+
+  const [short, ...long] = await Promise.all([race("race", 300), race("race", HOUR_MS), race("any", HOUR_MS)]);
+  assert.equal(short.result, "timer");
+  for (const { state, attempts, error } of long) {
+    assert.deepEqual([state, attempts], ["dead", 1]);
+    assert.match(error, /"approval" suspends the job.*its own timeoutMs/);
+  }
+});
+
+test("a sleep suspends the job beside a timer, and in a race against its signal", async () => {
+  for (const handler of [
+    ({ step }) => Promise.all([step.sleep("nap", HOUR_MS), sleep(HOUR_MS, 0, { ref: false })]),
+    ({ step, signal }) => Promise.race([step.sleep("nap", HOUR_MS), once(signal, "abort")]),
+    async ({ step }) => step.sleep("nap", HOUR_MS).then(() => "awake"),
+  ]) {
+    assert.equal((await finish(handler, { skipDelays: false })).state, "delayed");
+  }
 });
 
 test("a sleep beside a step still suspends the job", async () => {

@@ -8,7 +8,7 @@ import pytest
 
 from harness import until
 
-from .scripts import HOUR_MS, fan_out, hold, op, python_only, run, seq, sleep, start, text, wait
+from .scripts import HOUR_MS, STYLES, fan_out, hold, op, python_only, run, seq, sleep, start, text, wait
 
 CARD = run("card", op("fail", unless="gate", kind="coded"))
 """Fails until the gate is open."""
@@ -175,6 +175,14 @@ def test_a_sleep_that_loses_a_race_does_not_delay_the_job(steps, style, keep):
     steps.serve()
     race = op("race", script=[sleep("limit", HOUR_MS), run("work", op("work", ms=200), value="won")], keep=keep)
     assert steps.result(steps.enqueue(race, run("next")))[0] == "won"
+
+
+@pytest.mark.parametrize("style", STYLES[1:])
+def test_a_suspension_that_would_discard_a_timer_is_refused(steps):
+    steps.serve()
+    long, short = (steps.enqueue(op("timed_sleep", name="nap", ms=ms, timer_ms=60_000)) for ms in (HOUR_MS, 100))
+    assert steps.result(short) == [None]
+    check_refused(steps, long, "nap", "would discard", "shorter duration")
 
 
 def test_a_sleep_that_is_due_at_a_resume_still_loses(steps):

@@ -131,6 +131,10 @@ class Interpreter {
     return Promise.race(script.map((operation) => this.performOne(operation)));
   }
 
+  timed_sleep({ name, ms, timer_ms }) {
+    return Promise.race([this.step.sleep(name, ms), sleep(timer_ms)]);
+  }
+
   seq({ script }) {
     return this.perform(script);
   }

@@ -169,6 +169,9 @@ class Interpreter:
             loser.cancel()
         return next(it for it in calls if it in ended).result()
 
+    def do_timed_sleep(self, name, ms, timer_ms):
+        return asyncio.wait_for(step.asleep(name, ms / 1000), timer_ms / 1000)
+
     def do_seq(self, script):
         return self.perform(script)
 

@@ -52,8 +52,20 @@ export class Steps implements Step {
     });
   }
 
-  async sleep(name: string, delayMs: number): Promise<void> {
-    checkNoOptions(arguments[2]);
+  sleep(name: string, delayMs: number): Promise<void> {
+    return this.#run.watchPause(name, this.#sleepFor(name, delayMs, arguments[2]));
+  }
+
+  sleepUntil(name: string, time: Date): Promise<void> {
+    return this.#run.watchPause(name, this.#sleepUntil(name, time, arguments[2]));
+  }
+
+  wait<T>(name: string, jobs: JobHandle | readonly JobHandle[], options?: StepWaitOptions): Promise<T> {
+    return this.#run.watchPause(name, this.#wait(name, jobs, options));
+  }
+
+  async #sleepFor(name: string, delayMs: number, surplus: unknown): Promise<void> {
+    checkNoOptions(surplus);
     // A delay that is computed from a date is negative once the job resumes.
     if (!Number.isFinite(delayMs) || delayMs > DELAY_MAX_MS) {
       throw new RangeError(`delayMs must be a number of at most ${DELAY_MAX_MS}, not ${delayMs}`);
@@ -62,8 +74,8 @@ export class Steps implements Step {
     await this.#sleep(name, Date.now() + Math.ceil(Math.max(delayMs, 0)));
   }
 
-  async sleepUntil(name: string, time: Date): Promise<void> {
-    checkNoOptions(arguments[2]);
+  async #sleepUntil(name: string, time: Date, surplus: unknown): Promise<void> {
+    checkNoOptions(surplus);
     if (!(types.isDate(time) && time.getTime() - Date.now() <= DELAY_MAX_MS)) {
       throw new TypeError("the time of sleepUntil must be a valid Date within 100 years");
     }
@@ -87,7 +99,7 @@ export class Steps implements Step {
     return await this.#start<T>(name, task, inputs, options, "map");
   }
 
-  async wait<T>(name: string, given: JobHandle | readonly JobHandle[], options: StepWaitOptions = {}): Promise<T> {
+  async #wait<T>(name: string, given: JobHandle | readonly JobHandle[], options: StepWaitOptions = {}): Promise<T> {
     checkNames(options, ["timeoutMs", "returnExceptions"]);
     const { timeoutMs = Infinity, returnExceptions = false } = options;
     checkFlag("returnExceptions", returnExceptions);

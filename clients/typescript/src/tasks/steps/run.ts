@@ -1,5 +1,6 @@
 /** The rules that all steps of one run follow: which may begin, what is saved before they do, and when the run ends. */
 
+import { getEventListeners } from "node:events";
 import { setImmediate as nextTurn } from "node:timers/promises";
 
 import { RELEASE, type Settlement } from "../../dispatcher/protocol.js";
@@ -9,6 +10,7 @@ import { currentBranch, Failures, type Unsaved } from "./failures.js";
 import type { Host } from "./host.js";
 import { Overtakes } from "./overtakes.js";
 import { Reporter } from "./progress.js";
+import { watchForRace } from "./races.js";
 import { Refusal } from "./refusal.js";
 import { hiddenName, Scope } from "./saved/names.js";
 import { SavedValues, type Form, type Forms, type SaveOptions } from "./saved/index.js";
@@ -65,6 +67,15 @@ export class Run {
   step<Kind extends StepKind, T>(name: string, kind: Kind, perform: Perform<Kind>): Promise<T> {
     const { scope } = this;
     return this.#mayCall(name, scope) ? this.#step(() => this.#claim(name, "step"), scope, kind, perform) : forever();
+  }
+
+  /** Returns the promise of a sleep or wait that has just been called. */
+  watchPause<T>(name: string, promise: Promise<T>): Promise<T> {
+    const { prefix } = this.scope;
+    return watchForRace(promise, () => {
+      // A race against the job's signal loses nothing at a suspension. The first listener is that of the requests.
+      if (getEventListeners(this.#host.job.signal, "abort").length <= 1) this.turns.markRaced(prefix + name);
+    });
   }
 
   /** A wait that the function has not asked for, and that has no value. */
@@ -378,12 +389,18 @@ export class Run {
   }
 
   /** Suspends the job, unless `isSkipped`. A job has one delay, and one set of jobs that wakes it. */
-  #handlePauses(pauses: Pause[], awaited: string[], { isSkipped = false }: Pause): void {
-    if (awaited.length > 1) {
-      const problem = `the job cannot sleep or wait in "${awaited.slice(0, 2).join('" and in "')}" at once`;
+  #handlePauses(pauses: Pause[], awaited: Turn[], { isSkipped = false }: Pause): void {
+    const [first, second] = awaited;
+    if (first && second) {
+      const problem = `the job cannot sleep or wait in "${first.name}" and in "${second.name}" at once`;
       this.fail(new Refusal(`${problem}; pass all jobs to one wait, and give that a timeoutMs`));
     }
     if (isSkipped) return;
+    // No other step is open or has ended since this one began, so its rival is no step.
+    if (first?.isRaced) {
+      const problem = `the step "${first.name}" suspends the job, which would discard the timer or other rival in its race`;
+      this.fail(new Refusal(`${problem}; give a wait its own timeoutMs, and a sleep a shorter duration`));
+    }
 
     const untilMs = Math.min(...pauses.map((pause) => pause.untilMs));
     const delay_ms = Math.ceil(Math.max(untilMs - Date.now(), 0));

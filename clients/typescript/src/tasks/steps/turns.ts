@@ -30,8 +30,8 @@ export interface Pause {
   isSkipped?: boolean;
 }
 
-/** Gets all pauses, the names of those that cannot have lost a race, and the one that ends first. */
-type OnPaused = (pauses: Pause[], awaited: string[], first: Pause) => void;
+/** Gets all pauses, the turns that cannot have lost a race, and the one that ends first. */
+type OnPaused = (pauses: Pause[], awaited: Turn[], first: Pause) => void;
 
 /** One step, from its call until the function has its result. */
 export class Turn {
@@ -52,6 +52,8 @@ export class Turn {
   onOvertaken: ((overtaker: Turn) => void) | undefined;
   /** Is called when it has ended with a result that may never be saved. */
   onDeferred: (() => void) | undefined;
+  /** Whether the function is known to have put its promise into a race. */
+  isRaced = false;
   /** Set when its round has ended, after which it no longer pauses. */
   isAbandoned = false;
   onRemoved: (() => void) | undefined;
@@ -120,6 +122,10 @@ export class Turns {
     this.#begun.add(name);
     this.#react();
     return turn;
+  }
+
+  markRaced(name: string): void {
+    for (const turn of this.#open) turn.isRaced ||= turn.name === name;
   }
 
   /** Resolves when the function may have a saved result. */
@@ -299,14 +305,15 @@ export class Turns {
   #scheduleSuspension(): void {
     const paused = [...this.#paused];
     const [turn, first] = paused.reduce((a, b) => (b[1].untilMs < a[1].untilMs ? b : a));
-    const awaited = paused.filter(([{ handovers }]) => handovers === this.#handovers).map(([{ name }]) => name);
+    const awaited = paused.filter(([{ handovers }]) => handovers === this.#handovers).map(([it]) => it);
     const act = (): void => {
       this.#onPaused([...this.#paused.values()], awaited, first);
       if (first.isSkipped) this.#wake(turn);
     };
 
     // After a race, the function may be going on without its pause, with work that is no step.
-    if (first.isSkipped || awaited.length > 0) {
+    // During one, a short timer may still win.
+    if (first.isSkipped || awaited.length > 1 || awaited[0]?.isRaced === false) {
       const immediate = setImmediate(act);
       this.#cancelSuspension = () => {
         this.#cancelSuspension = undefined;
