@@ -1,5 +1,7 @@
 """Children belong to their parent: how they start, what ends a wait for them, and what a cancel reaches."""
 
+import os
+import subprocess
 import threading
 import time
 from contextlib import closing
@@ -96,6 +98,28 @@ def test_a_waiting_job_is_not_due_and_outlives_a_restart(steps):
     until(steps.site.node.is_ready)
     steps.change(child_of(steps, job), "reschedule?delay_ms=0")
     assert (steps.result(job)[1], len(steps.lines("enter", job))) == (["x"], 2)
+
+
+def test_the_result_of_a_child_outlasts_its_retention_while_a_sibling_is_slow(steps):
+    later = ["unshare", "--map-root-user", "--time", f"--boottime={8 * 24 * 3600}"]
+    if not os.environ.get("CI") and subprocess.run([*later, "true"]).returncode != 0:
+        pytest.skip("time namespaces are not available")
+    steps.serve()
+    stranger = steps.enqueue(text(1), task="child")
+    slow = steps.enqueue(text(2), task="child", delay_ms=YEAR_MS)
+    job = steps.enqueue(start("one", text(1)), op("wait", name="slow", ids=[slow]), wait("one"))
+    for it in (stranger, child_of(steps, job)):
+        steps.result(it)
+    steps.wait_until_suspended(job)
+
+    node = steps.site.node
+    node.stop()
+    node.prefix = later
+    node.start()
+    until(node.is_ready)
+    until(lambda: steps.site.status(stranger)["state_name"] == "ended")
+    steps.change(slow, "reschedule?delay_ms=0")
+    assert steps.result(job)[1:] == [[["xx"]], ["x"]]
 
 
 def test_results_are_read_only_once_all_jobs_have_ended(steps, proxy):
