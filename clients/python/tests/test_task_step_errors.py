@@ -126,6 +126,29 @@ def test_a_step_that_has_timed_out_times_out_again_without_running(app):
     assert (run_to_end(app, parent).result(0), calls) == ("timeout", ["slow"])
 
 
+def test_the_threads_of_a_later_pool_go_past_an_error_that_a_future_holds(app):
+    calls = []
+
+    def call(name: str) -> None:
+        calls.append(name)
+        if calls.count(name) == 1:
+            raise ConnectionError
+
+    def error_of(name: str) -> BaseException | None:
+        with ThreadPoolExecutor() as pool:
+            return pool.submit(contextvars.copy_context().run, step.run, name, call, name).exception()
+
+    @app.task
+    def order() -> None:
+        if error_of("card") and (error := error_of("invoice")):
+            raise error
+
+    job = order.enqueue()
+    app.drain(skip_delays=True)
+    job.result(0)
+    assert calls == ["card", "invoice", "invoice"]
+
+
 def test_a_resume_gets_concurrent_results_in_their_first_order(app):
     orders = []
 

@@ -87,7 +87,8 @@ def test_a_failure_in_a_handler_is_retried(steps):
 @pytest.mark.parametrize("combinator", ["together", "settle"])
 def test_a_sibling_does_not_go_past_an_error(steps, combinator, is_nested):
     steps.serve()
-    sibling = seq(run("first", op("work", ms=200)), run("second"))
+    second = op("together", script=[run("second")]) if is_nested else run("second")
+    sibling = seq(run("first", op("work", ms=200)), second)
     bad = run("bad", op("work", ms=50), op("fail"))
     job = steps.enqueue(op(combinator, script=[op("together", script=[bad]) if is_nested else bad, sibling]))
 

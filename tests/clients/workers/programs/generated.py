@@ -67,15 +67,15 @@ STEP_DB = provide(transaction)
 TASK_DB = provide(task_transaction)
 
 
-def spawn(coroutine):
-    """Starts a branch, as an asyncio task or on a thread."""
+def spawn(coroutines, *, waits):
+    """Starts branches, as asyncio tasks or on a pool of threads. If it `waits`, the pool ends as under `with`."""
     if IS_ASYNC:
-        return asyncio.ensure_future(coroutine)
+        return list(map(asyncio.ensure_future, coroutines))
 
-    thread = futures.ThreadPoolExecutor(1)
-    future = thread.submit(contextvars.copy_context().run, complete, coroutine)
-    thread.shutdown(wait=False)
-    return future
+    pool = futures.ThreadPoolExecutor(len(coroutines))
+    branches = [pool.submit(contextvars.copy_context().run, complete, it) for it in coroutines]
+    pool.shutdown(wait=waits)
+    return branches
 
 
 def as_function(function):
@@ -223,7 +223,7 @@ class Interpreter:
 
     async def do_together(self, op, key, name, scope):
         """If it `settles`, the error of a branch is its output."""
-        branches = [spawn(self.perform(body, scope.branch())) for body in op["branches"]]
+        branches = spawn([self.perform(body, scope.branch()) for body in op["branches"]], waits=True)
         if IS_ASYNC:
             outputs = await asyncio.gather(*branches, return_exceptions=bool(op.get("settles")))
         else:
@@ -249,7 +249,7 @@ class Interpreter:
             return winner
 
         own = scope.branch()
-        racers = {racer: spawn(race(racer)) for racer in op["racers"]}
+        racers = dict(zip(op["racers"], spawn(list(map(race, op["racers"])), waits=False), strict=True))
         if IS_ASYNC:
             done, _ = await asyncio.wait(racers.values(), return_when=asyncio.FIRST_COMPLETED)
         else:

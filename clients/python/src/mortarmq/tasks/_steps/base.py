@@ -153,6 +153,9 @@ class Steps(ABC):
             await step.let_others_act()
             if self.is_finishing and any(it.origin for it in self._unsaved):
                 step.check_wanted()
+        elif not step.is_own and any(it.origin and it.origin.is_in_ended_pool() for it in self._unsaved):
+            # The thread that has waited for that pool may be about to raise the error.
+            await step.let_others_act()
         if suspension := self.suspension():
             raise suspension
 
