@@ -204,6 +204,17 @@ def test_a_sleep_can_win_a_race(steps):
     assert resume(steps, job)[0] is None
 
 
+def test_a_start_that_won_before_its_rival_began_wins_after_a_slow_read(steps, proxy):
+    """The steps overlap only in the retry, where the start waits for its saved value."""
+    steps.serve()
+    proxy.inspect = lambda data: time.sleep(1.2) if b"/saved" in data else None
+    race = op("race", script=[start("one"), seq(op("work", ms=800), run("late"))], keep=True)
+    job = steps.enqueue(race, run("next", hold("late")), op("fail_once", mark="failed"))
+    until(lambda: steps.lines("saved", job))
+    steps.open("late")
+    assert steps.result(job)[0] == steps.saved(job)["one"]["ids"][0]
+
+
 def test_a_time_that_has_passed_means_now(steps):
     steps.serve()
     at_ms = int(time.time() * 1000) + 700

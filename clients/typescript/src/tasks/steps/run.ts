@@ -188,6 +188,10 @@ export class Run {
     if (turn.overlaps || !isSaved) {
       this.saved.setForm(turn.name, { ...form, order: turn.order }, options);
       await this.saved.flush();
+    } else {
+      this.turns.keepUnordered(turn, (order) => {
+        this.saved.setForm(turn.name, { ...form, order });
+      });
     }
 
     await this.turns.handOver(turn);

@@ -86,6 +86,11 @@ export class Turns {
   readonly #numbered = new Set<Turn>();
   readonly #paused = new Map<Turn, Pause & { timer: NodeJS.Timeout }>();
   readonly #begun = new Set<string>();
+  /**
+   * The sleeps and starts that have ended without an overlap, by name. Their values do not show that they have ended,
+   * so a later run would hand them over after every saved result. Each function saves an order, once there are any.
+   */
+  readonly #unordered = new Map<string, (order: Order) => void>();
   #nextNumber = 0;
   #handovers = 0;
   /** The calls of `save` and `load` that are in progress. */
@@ -116,12 +121,21 @@ export class Turns {
     turn.overlaps = this.#open.size > 0;
     if (this.#open.size === 1) for (const other of this.#open) other.overlaps = true;
     if (!this.#isReacting) this.#overtake(turn);
+    if (turn.overlaps && this.#unordered.size > 0) {
+      for (const save of this.#unordered.values()) save({ number: -1 });
+      this.#unordered.clear();
+      turn.hasOvertaken = true;
+    }
 
     this.#open.add(turn);
     this.#reading.add(turn);
     this.#begun.add(name);
     this.#react();
     return turn;
+  }
+
+  keepUnordered({ name }: Turn, save: (order: Order) => void): void {
+    this.#unordered.set(name, save);
   }
 
   markRaced(name: string): void {
@@ -203,6 +217,7 @@ export class Turns {
       if (this.#paused.has(turn)) this.remove(turn);
       if (this.#open.has(turn)) await new Promise<void>((resolve) => (turn.onRemoved = resolve));
     }
+    for (const name of this.#unordered.keys()) if (name.startsWith(prefix)) this.#unordered.delete(name);
   }
 
   /** Abandons the pauses, which have lost their races if the job is not suspended, and waits for the other steps. */

@@ -179,6 +179,8 @@ class OpenStep:
         if self.record:
             await self.offload(self.steps.values.flush)
         await order.take_turn(self)
+        if not self.record:
+            order.keep_unordered(self, record)
 
     def put(self) -> None:
         assert self.record is not None

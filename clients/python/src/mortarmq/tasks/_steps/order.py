@@ -61,6 +61,8 @@ class Order:
         self._queue: dict[OpenStep, None] = {}
         self._has_ended: dict[str, bool] = {}
         """By the name of each step that has begun."""
+        self._unordered: dict[str, tuple[OpenStep, dict[str, Any]]] = {}
+        """The sleeps and starts that have ended without an overlap, by name, each with its record."""
         self._last_begun = ""
         self._after: list[str] = []
         self._last_turn_ms: int | None = None
@@ -79,7 +81,9 @@ class Order:
         with self._lock:
             has_put = self._overtake(step)
             step.has_begun_beside_others = bool(self._open)
-            if not self._open:
+            if self._open:
+                has_put |= self._put_unordered()
+            else:
                 self._after, self._last_turn_ms = [], None
             self._open.add(step)
             self._burst[step] = None
@@ -124,6 +128,13 @@ class Order:
             if step.overtaken and step in self._marked[step.prefix]:
                 step.put_open(_later_of(step.overtaken, self._latest.get(step.prefix, MISSING)))
             self._stop_awaiting(step)
+
+    def keep_unordered(self, step: "OpenStep", record: dict[str, Any]) -> None:
+        """Follows the result of a sleep or start that has saved no order."""
+        with self._lock:
+            self._unordered[step.name] = (step, record)
+            if len(self._open) > 1:
+                self._put_unordered()
 
     def has_overlapped(self, step: "OpenStep") -> bool:
         return step.has_begun_beside_others or self._last_begun != step.name
@@ -199,6 +210,15 @@ class Order:
     def forget(self, name: str) -> None:
         with self._lock:
             self._has_ended.pop(name, None)
+            self._unordered.pop(name, None)
+
+    def _put_unordered(self) -> bool:
+        """Their values do not show that they have ended, so a later run would queue them behind every saved result."""
+        unordered, self._unordered = self._unordered, {}
+        for step, record in unordered.values():
+            step.record, step.position = record, {"after": [], "begun": step.name, "ms": 0}
+            step.put()
+        return bool(unordered)
 
     def _stop_awaiting(self, step: "OpenStep") -> None:
         step.open_record = None
