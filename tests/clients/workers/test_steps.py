@@ -282,12 +282,13 @@ def test_a_worker_that_is_cut_off_stops_a_step_only_when_the_broker_says_so(step
     """Code outside steps is stopped after one lease length, since no finished work is lost with it."""
     steps.serve(lease_s=2)
     inside, outside = steps.enqueue(run("slow", hold())), steps.enqueue(run("quick"), hold())
-    for job in (inside, outside):
+    failed = steps.enqueue(op("try", script=[run("card", op("fail"))]), hold())
+    for job in (inside, outside, failed):
         steps.wait_until_held(job)
     proxy.inspect = lambda data: 0
 
     until(lambda: steps.lines("middleware", outside) and steps.site.status(inside)["state_name"] != "running")
     time.sleep(0.3)
-    assert not steps.lines("middleware", inside)
+    assert not steps.lines("middleware", inside) + steps.lines("middleware", failed)
     proxy.inspect = lambda data: None
     assert until(lambda: steps.lines("middleware", inside))[0]["failed"]

@@ -43,16 +43,16 @@ export class StepRequests {
   }
 
   /**
-   * Keeps the dispatcher from stopping the job merely because its lease cannot be renewed, until no step is open.
+   * Keeps the dispatcher from stopping the job merely because its lease cannot be renewed, until every step is saved.
    * That is checked only now and then, since a report for each step would slow down a job with many.
    */
-  beginStep(hasOpenSteps: () => boolean): void {
+  beginStep(hasUnsavedWork: () => boolean): void {
     if (this.#stepTimer) return;
     const { serial } = this.#attempt;
     this.#attempt.report({ type: "stepping", serial, isInStep: true });
 
     this.#stepTimer = setInterval(() => {
-      if (hasOpenSteps()) return;
+      if (hasUnsavedWork()) return;
       clearInterval(this.#stepTimer);
       this.#stepTimer = undefined;
       this.#attempt.report({ type: "stepping", serial, isInStep: false });

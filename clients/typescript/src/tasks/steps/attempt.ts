@@ -45,7 +45,7 @@ export class Steps implements Step {
         this.#saved.setForm(turn.name, { $step: "open", order });
       });
       return this.#run.perform(turn, async () => {
-        this.#host.beginStep?.(this.#run.turns.hasOpenSteps);
+        this.#host.beginStep?.(this.#run.hasUnsavedWork);
         const value = await this.#call(turn.name, action as () => unknown, options.use);
         return { form: { $step: "value", value }, value, isAdvance: true };
       });

@@ -28,7 +28,7 @@ export interface Host extends Storage {
   /** Asks the broker if the lease may have ended, because another run may then have saved further steps. */
   readonly confirmLease?: () => Promise<void> | undefined;
   /** Precedes the function of a step, which an outage must not stop. */
-  beginStep?(hasOpenSteps: () => boolean): void;
+  beginStep?(hasUnsavedWork: () => boolean): void;
   /** Whether the worker is stopping, and has no time left for a step of this length. */
   isOutOfTime(stepMs: number): boolean;
   throwIfStopped(): void;

@@ -61,8 +61,8 @@ export class LeasedJob implements Host {
 
   readonly confirmLease = (): Promise<void> | undefined => this.#requests.confirmLease();
 
-  beginStep(hasOpenSteps: () => boolean): void {
-    this.#requests.beginStep(hasOpenSteps);
+  beginStep(hasUnsavedWork: () => boolean): void {
+    this.#requests.beginStep(hasUnsavedWork);
   }
 
   isOutOfTime(stepMs: number): boolean {

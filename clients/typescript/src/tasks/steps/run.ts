@@ -63,6 +63,9 @@ export class Run {
     return this.#root.current;
   }
 
+  /** Whether a step would repeat if the run ended now. */
+  readonly hasUnsavedWork = (): boolean => this.turns.hasOpenSteps || this.#failures.hasUnsavedError;
+
   /** Calls `perform` with the step's saved form, if it has one. That ends the turn through another method here. */
   step<Kind extends StepKind, T>(name: string, kind: Kind, perform: Perform<Kind>): Promise<T> {
     const { scope } = this;

@@ -108,7 +108,9 @@ export class Turns {
     this.#onPaused = onPaused;
   }
 
-  readonly hasOpenSteps = (): boolean => this.#open.size > 0;
+  get hasOpenSteps(): boolean {
+    return this.#open.size > 0;
+  }
 
   /** Whether a step that has overtaken this one in an earlier run has yet to begin. */
   isHeld({ saved }: Turn): boolean {

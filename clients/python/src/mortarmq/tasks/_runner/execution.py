@@ -193,11 +193,11 @@ class Execution:
                 self._report(("stepping", self.number, True))
 
     def report_end_of_steps(self) -> None:
-        """Undoes `begin_step` if no step is open. A report for each step would slow down a job with many."""
+        """Undoes `begin_step` once every step is saved. A report for each step would slow down a job with many."""
         if not self._is_in_step:
             return
         with self._waits_lock:
-            if self.steps and not self.steps.open:
+            if self.steps and not self.steps.has_unsaved_work:
                 self._is_in_step = False
                 self._report(("stepping", self.number, False))
 

@@ -80,6 +80,11 @@ class Steps(ABC):
         # The jobs may fill the event loop's own executor.
         return ThreadPoolExecutor(_THREADS_MAX, "mortarmq")
 
+    @property
+    def has_unsaved_work(self) -> bool:
+        """Whether a step would repeat if the run ended now. The heartbeat asks, and must not wait for the lock."""
+        return bool(self.open) or any(it.keep for it in self._unsaved)
+
     def begin(self, step: OpenStep) -> None:
         check_name(step)
         name = step.name
