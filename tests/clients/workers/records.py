@@ -48,7 +48,7 @@ def leases_of(trace: list[dict]) -> list[Lease]:
         moment = event["time_ms"] / 1000 - clock_offset
         if event["stage"] == "leased":
             leases.append(Lease(event["attempt"], moment))
-        elif leases and leases[-1].outcome == "live" and event["stage"] != "extended":
+        elif leases and leases[-1].outcome == "live" and event["stage"] not in ("extended", "saved"):
             leases[-1].end = moment
             leases[-1].outcome = event["cause"] or event["stage"]
             leases[-1].detail = event["detail"]
