@@ -297,6 +297,18 @@ def test_refused_job_stays_and_blocks_no_other(tasks, queues, unsent, caplog):
     assert tasks.echo.get_result(refused.id).return_value == "text"
 
 
+def test_full_topic_takes_the_rows_that_fit(app, note, unsent, no_senders):
+    app.drain()
+    app.client.update_topic("note", max_ready=3)
+    with transaction.atomic():
+        note.options(key="k").enqueue_many(range(20))
+
+    (error,) = outbox("sender").Sender("default").send().values()
+    assert error.code == "QUEUE_FULL"
+    sent = [message.json()["value"] for message in app.client.peek("note")]
+    assert (sent, [row.error for row in unsent()]) == ([0, 1, 2], [None] * 17)
+
+
 def test_topics_that_cannot_be_sent_block_no_other(tasks, queues, unsent, no_senders):
     queues.client.create_topic("django.default", preset="jobs")
     with transaction.atomic():

@@ -66,9 +66,15 @@ def is_installed() -> bool:
 
 
 def has_table(connection: Any) -> bool:
-    if is_installed() and connection.alias not in with_table and TABLE in connection.introspection.table_names():
-        with_table.add(connection.alias)
-    return is_installed() and connection.alias in with_table
+    if not is_installed():
+        return False
+
+    if connection.alias not in with_table:
+        with connection.cursor() as cursor:
+            # The log of queries omits this one, or `assertNumQueries` would depend on the order of the tests.
+            if TABLE in connection.introspection.table_names(connection.make_cursor(cursor.cursor)):
+                with_table.add(connection.alias)
+    return connection.alias in with_table
 
 
 def is_testing() -> bool:

@@ -7,6 +7,8 @@ from django.core.signals import request_started
 from django.db import connections
 from django.db.backends.signals import connection_created
 
+from ._transactions import has_table
+
 
 class MortarMQConfig(AppConfig):
     # Celery and others import the module `tasks` of every app, and that of `mortarmq.django` needs Django's tasks.
@@ -29,6 +31,10 @@ def _lock_sqlite_at_begin(connection: Any, **_: object) -> None:
 
     After a plain `BEGIN` and a read, SQLite does not wait for the write lock, and fails with "database is locked".
     """
+
+    def begin() -> None:
+        connection.cursor().execute("BEGIN IMMEDIATE" if has_table(connection) else "BEGIN")
+
     if connection.vendor == "sqlite" and not connection.settings_dict["OPTIONS"].get("transaction_mode"):
         # Django has the option `transaction_mode` only from 5.1 on.
-        connection._start_transaction_under_autocommit = lambda: connection.cursor().execute("BEGIN IMMEDIATE")
+        connection._start_transaction_under_autocommit = begin

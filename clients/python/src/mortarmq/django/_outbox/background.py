@@ -16,6 +16,7 @@ from .sender import Sender, UnknownTaskError
 _POLL_INTERVAL = 5.0
 """Finds the rows that other processes have left."""
 _RETRY_INTERVAL = 1.0
+_ROUND_MAX = 4.0
 _PROBE_INTERVAL_MAX = 300.0
 _FORGET_INTERVAL = 3600.0
 _WARN_INTERVAL = 60.0
@@ -64,8 +65,12 @@ class _Thread(threading.Thread):
 
     def _send(self, *, is_last: bool) -> float:
         """Returns the time until the next round."""
+        # A round must end even if rows keep coming, because only the next one retries a topic that has failed.
+        deadline = time.monotonic() + _ROUND_MAX
         try:
-            failures = {topic: error for (_, topic), error in self._sender.send().items()}
+            failures = {topic: error for (_, topic), error in self._sender.send(deadline).items()}
+            if time.monotonic() >= deadline:
+                self.woken.set()
             if not failures and not is_last and time.monotonic() >= self._forget_at:
                 has_more = self._sender.forget_ended()
                 self._forget_at = 0.0 if has_more else time.monotonic() + _FORGET_INTERVAL

@@ -6,6 +6,7 @@ rows of a topic, in their order. A row that it does not see is therefore stored 
 
 import itertools
 import json
+import math
 import time
 from collections import defaultdict
 from collections.abc import Iterable, Sequence
@@ -17,7 +18,7 @@ from django.db import connections, transaction
 from ... import _operations as operations
 from ..._operations import Operation
 from ..._retry import Request
-from ...errors import ConflictError, InvalidRequestError, UnavailableError
+from ...errors import ConflictError, InvalidRequestError, RefusedError, UnavailableError
 from ...message import log
 from ...tasks._status import read_jobs
 from ...tasks._topic import prepare_for_jobs, store
@@ -39,6 +40,7 @@ _READ_AGE_MAX = 30.0
 _KEEP_MS = 8 * 86_400_000
 """The time between two checks whether the broker still has a sent job. It outlasts the default retention."""
 _KNOWN_MAX = 10_000
+_FULL = "QUEUE_FULL"
 
 broker_ids: dict[str, str] = {}
 """By the id of a row. A job can run, and even end, before its sender has written this to the database."""
@@ -67,12 +69,12 @@ class Sender:
         self._refusals: list[Exception] = []
         self._read_at = 0.0
 
-    def send(self) -> dict[Name, Exception]:
-        """Sends all rows, and returns the errors of the topics whose rows must wait."""
+    def send(self, deadline: float = math.inf) -> dict[Name, Exception]:
+        """Sends rows until none is left or the deadline has passed. Returns the errors of the topics that must wait."""
         self._refusals.clear()
         self._record()
         failures: dict[Name, Exception] = {}
-        while rows := self._read(failures):
+        while time.monotonic() < deadline and (rows := self._read(failures)):
             known = routes.known()
             for name, batch in _by_name(rows).items():
                 try:
@@ -124,9 +126,11 @@ class Sender:
         try:
             publish = store(task, priority, lambda: operations._produce(task.name, messages, rows[0].id, {}))
             published = self._run(route, publish)
-        except (InvalidRequestError, ConflictError) as error:
+        except RefusedError as error:
             # Without a code, the answer is not a broker's. A proxy's limit on the size still applies to the row.
-            if error.code is None and error.status != 413:
+            is_final = error.status == 413 or (isinstance(error, InvalidRequestError | ConflictError) and error.code)
+            # A topic with a low limit may never have room for the whole batch.
+            if not is_final and (error.code != _FULL or len(rows) == 1):
                 raise
             if len(rows) == 1:
                 self._mark_refused(rows[0], error)
@@ -151,7 +155,7 @@ class Sender:
         def send(request: Request) -> Any:
             give_up_at = time.monotonic() + _RETRY_FOR
             request = replace(request, is_abandoned=lambda: time.monotonic() > give_up_at, is_combinable=False)
-            return client._send(replace(request, on_attempt=check_age))
+            return client._send(replace(request, on_attempt=check_age, final_code=_FULL))
 
         return client._run(operation, send)
 
