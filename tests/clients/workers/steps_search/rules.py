@@ -8,6 +8,9 @@ from typing import NamedTuple
 
 from .model import Model
 
+MAX_ATTEMPTS = 4
+"""As the programs declare it."""
+
 
 @dataclass
 class Case:
@@ -27,6 +30,7 @@ class Case:
     has_refused_save: bool = False
     lost_turns: set[str] = field(default_factory=set)
     """The further runs that could not save, because an overloaded machine has cost them their lease or process."""
+    expired_leases: int = 0
 
     def events(self, event: str) -> list[dict]:
         return [line for line in self.lines if line["event"] == event]
@@ -51,7 +55,8 @@ def _check_end(case: Case) -> Iterator[Violation]:
     elif state != "dead":
         yield Violation("never ends", f"it is {state}, after the error {error!r}")
     elif case.status["cause"] != "rejected":
-        yield Violation("dead only after its last attempt", error)
+        if error != "lease_expired" or case.expired_leases < MAX_ATTEMPTS:
+            yield Violation("dead only after its last attempt", error)
     elif not any(re.search(pattern, error) for pattern in case.model.refusals):
         yield Violation("dead without the documented error", error)
 
@@ -82,7 +87,8 @@ def _may_repeat(case: Case, call: dict) -> bool:
     """Whether an interruption has ended the call's run, and has thereby kept the call from being saved."""
     if call["turn"] in case.lost_turns:
         return True
-    if case.kind == "failure":
+    # The function of a `cancel` calls the broker itself, so an outage can make it fail.
+    if case.kind == "failure" or (case.kind == "outage" and call["key"].startswith("cancel")):
         interrupted = {it["turn"] for it in case.events("reached")}
         raised = {it["key"] for it in case.events("raised") if it["turn"] == call["turn"]}
         return call["turn"] in interrupted and call["key"] in raised

@@ -102,20 +102,20 @@ class _Runner:
             self._site.node.http("POST", "/v1/jobs/cancel", {"ids": [case.job], "running": True})
         if lease_s == _LEASE_S:
             for case in filter(check, cases):
-                case.lost_turns = self._lost_turns(case, first)
+                self._note_losses(case, first)
 
-    def _lost_turns(self, case: Case, worker: Worker) -> set[str]:
-        """The runs on this worker whose lease the broker has let expire, and the last in each replaced process."""
+    def _note_losses(self, case: Case, worker: Worker) -> None:
+        """Finds the runs on this worker whose lease has expired, and the last in each process that was replaced."""
         entries = [it for it in case.events("enter") if it["worker"] == worker.number]
         replaced = set(map(int, _REPLACED.findall(worker.log())))
-        lost = set({it["pid"]: it["turn"] for it in entries if it["pid"] in replaced}.values())
+        case.lost_turns = set({it["pid"]: it["turn"] for it in entries if it["pid"] in replaced}.values())
 
         leases = self._site.leases(case.job)
         for entry in entries:
             lease = [it for it in leases if it.start <= entry["time"] + _CLOCK_ERROR_S][-1]
             if lease.outcome == "lease_expired":
-                lost.add(entry["turn"])
-        return lost
+                case.lost_turns.add(entry["turn"])
+        case.expired_leases = sum(it.outcome == "lease_expired" for it in leases)
 
     def _enqueue(self, numbers: list[int]) -> None:
         cases = [self._running[number] for number in numbers]

@@ -20,6 +20,7 @@ CHILD = {"body": [{"do": "start", "name": "s"}]}
 PASSED = "a step repeats after the function went past it"
 LIVED = "a step repeats although its worker lived"
 DEAD = {"state_name": "dead", "cause": "rejected", "last_error": "the job went past the error of the step 'card'"}
+EXPIRED = DEAD | {"cause": "attempts", "last_error": "lease_expired"}
 
 
 def rule_broken_by(program: dict, history: str, kind: str = "none", **status: object) -> str | None:
@@ -30,6 +31,7 @@ def rule_broken_by(program: dict, history: str, kind: str = "none", **status: ob
     model = Model(program)
     case = Case(0, program, model, kind, dead_worker=1 if kind in ("kill", "stall") else None)
     case.lost_turns = {"1"} if kind == "chance" else set()
+    case.expired_leases = status.pop("expired_leases", 0)
     case.status = {"state_name": "done", "result": {"outputs": model.result}} | status
 
     for text in filter(None, history.split(", ")):
@@ -80,6 +82,8 @@ def test_effects(program, kind, history, rule):
         (CATCH, DEAD, "dead without the documented error"),
         (RETHROW, DEAD, None),
         (RETHROW, DEAD | {"cause": "attempts"}, "dead only after its last attempt"),
+        (CATCH, EXPIRED | {"expired_leases": 4}, None),
+        (CATCH, EXPIRED | {"expired_leases": 3}, "dead only after its last attempt"),
         (RETHROW, {}, "acked with another result"),
     ],
 )

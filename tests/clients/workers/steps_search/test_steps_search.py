@@ -54,8 +54,8 @@ def test_interruptions_change_no_outcome(style, tmp_path, seeds, kinds_per_point
     ends = Counter(it.status["state_name"] for it in cases)
     failed = len({case.seed for case, _ in failures})
     print(f"{len(seeds)} programs, {failed} failed; jobs: {dict(ends)}, interruptions: {dict(reached)}")
-    if excused := Counter(it.kind for it in cases if it.lost_turns and not check(it)):
-        print(f"jobs that repeated an unsaved step after a second interruption by chance: {dict(excused)}")
+    if excused := Counter(it.kind for it in cases if (it.lost_turns or it.expired_leases) and not check(it)):
+        print(f"jobs that repeated a step or died because of further interruptions by chance: {dict(excused)}")
     if failures:
         pytest.fail(report(runner, failures), pytrace=False)
 
