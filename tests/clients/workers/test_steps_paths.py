@@ -107,6 +107,18 @@ def test_a_suspension_by_a_sibling_does_not_repeat_a_failed_step(steps):
     assert steps.steps_run(job) == ["card"]
 
 
+def test_a_stop_does_not_repeat_a_step_whose_error_was_kept_for_a_resume(steps):
+    worker = steps.serve(grace_s=1)
+    job = steps.enqueue(op("together", script=[op("try", script=[CARD]), seq(op("work", ms=200), sleep("nap", 1000))]), hold())
+    steps.wait_until_held(job)
+    assert worker.stop() == 0
+
+    steps.open()
+    steps.serve()
+    assert steps.result(job)[0][0]["error"] == "CodedError"
+    assert steps.steps_run(job) == ["card"]
+
+
 def test_an_error_that_was_kept_for_a_resume_is_still_retried(steps):
     steps.serve()
     job = steps.enqueue(ERROR_BESIDE_PAUSE, op("fail_once", mark="failed"))

@@ -115,7 +115,9 @@ export class Attempt {
 
   /** The error with which the attempt fails if its function has thrown this one. */
   explain(error: unknown): unknown {
-    return this.#steps ? this.#steps.explain(error) : error;
+    // A stop is no failure, so the next run must find the errors that this one has kept. Only a timeout is retried.
+    const isReleased = this.stopReason !== undefined && !(this.stopReason instanceof HandlerTimeoutError);
+    return this.#steps && !isReleased ? this.#steps.explain(error) : error;
   }
 
   /** The promise of a suspended function never settles, so `callFunction` goes on without it. */
