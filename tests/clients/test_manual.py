@@ -259,6 +259,12 @@ def test_one_429_holds_back_all_jobs(shell, throttling_api, language):
         assert 500_000 < postponed["due_in_ms"] <= 600_000
 
 
+def test_job_has_the_context_of_flask(shell):
+    shell.save(RECIPES, "python")
+    program = "from contexts import app, site_name; job = site_name.enqueue(); app.drain(); print(job.result(0))"
+    assert shell.evaluate("python", program).strip() == "shop"
+
+
 def test_python_logs_have_the_job_id(shell):
     shell.save(RECIPES, "python")
     program = """

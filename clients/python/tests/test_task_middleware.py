@@ -3,14 +3,17 @@
 # ruff: noqa: B008
 
 import asyncio
+import decimal
 import functools
 import threading
 from collections.abc import Iterator
 from contextlib import closing, contextmanager, suppress
-from contextvars import ContextVar
+from contextvars import Context, ContextVar, copy_context
 from dataclasses import dataclass
 
+import flask
 import pytest
+import sentry_sdk
 from opentelemetry import trace
 from opentelemetry.sdk.trace import TracerProvider
 from opentelemetry.sdk.trace.export import SimpleSpanProcessor
@@ -367,3 +370,38 @@ def test_canceled_stop_hook_holds_up_no_other(app, caplog):
 
     app.drain()
     assert (stops, "await_canceled_task failed" in caplog.text) == ([1], True)
+
+
+def test_jobs_share_nothing_from_the_context_of_the_import(app):
+    seen, barrier = {}, threading.Barrier(2, timeout=30)
+    web = flask.Flask("shop")
+
+    @app.task
+    def look(user: str) -> None:
+        sentry_sdk.set_tag("user", user)
+        if user == "anna":
+            decimal.getcontext().prec = 2
+        barrier.wait()
+        seen[user] = flask.has_app_context(), decimal.getcontext().prec, sentry_sdk.get_isolation_scope()
+        barrier.wait()
+        worker.stop()
+
+    def run_after_import():
+        web.app_context().push()
+        sentry_sdk.get_isolation_scope()
+        decimal.setcontext(decimal.Context(prec=50))
+        worker.run()
+
+    worker = TaskWorker(app)
+    look.enqueue_many(["anna", "ben"])
+    Context().run(run_after_import)
+    assert (seen["anna"][:2], seen["ben"][:2]) == ((False, 2), (False, 50))
+    assert seen["anna"][2] is not seen["ben"][2]
+
+
+def test_inherited_context_shows_no_job_that_has_ended(app):
+    """On free-threaded Python, the thread of a pool keeps the context of the job that has started it."""
+    contexts = []
+    job = app.task(lambda: contexts.append(copy_context()) or current_job().id, name="start").enqueue()
+    app.drain()
+    assert (job.result(0), contexts[0].run(current_job).id) == (job.id, None)

@@ -401,6 +401,15 @@ def test_each_handler_starts_with_the_context_of_run(style, client, broker, topi
     assert (seen, tenant.get()) == (["outer"] * 3, "outer")
 
 
+def test_threads_share_nothing_from_the_context_of_run(broker, topic):
+    session, seen = contextvars.ContextVar("session", default=None), []
+    session.set(object())
+    with Client(broker.url) as client:
+        client.publish(topic, 1)
+        Worker(client, topic, lambda _: seen.append(session.get()), concurrency=2).run(until_empty=True)
+    assert seen == [None]
+
+
 def test_a_stop_before_the_start_ends_only_the_next_run(broker, topic):
     with Client(broker.url) as client:
         client.publish(topic, 1)

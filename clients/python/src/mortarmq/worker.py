@@ -26,6 +26,7 @@ from ._consumer.handler import (
 from ._consumer.leases import ACK, RELEASE, Lease, Settlement
 from ._consumer.runtime import Tasks, Threads, complete, is_current
 from ._consumer.signals import remove_event_loop_handlers, reset_in_children, stop_on_signals
+from ._context import copy_for_job, empty_context
 from ._durations import Duration, milliseconds, seconds
 from ._fork import ProcessId, process_id
 from .client import AsyncClient, Client
@@ -182,8 +183,9 @@ class Worker(_BaseWorker[Client, object]):
         consumer = Consumer(runtime, self._options, ready.put)
         with self._running(consumer, consumer.stop), stop_on_signals(self.stop):
             try:
+                context = copy_context() if self._options.concurrency == 1 else empty_context()
                 for _ in range(self._options.concurrency):
-                    self._start_thread(consumer, ready, copy_context())
+                    self._start_thread(consumer, ready, context)
                 # This thread takes no lock meanwhile, so a signal handler can call `stop`.
                 runtime.spawn(consumer.run(until_empty=until_empty)).join()
             finally:
@@ -206,7 +208,7 @@ class Worker(_BaseWorker[Client, object]):
                 continue
 
             lease.replace = replace
-            settlement = context.copy().run(self._handle, consumer, lease)
+            settlement = copy_for_job(context).run(self._handle, consumer, lease)
             if not consumer.leases.finish(lease, settlement):
                 return
 
@@ -257,7 +259,7 @@ class AsyncWorker(_BaseWorker[AsyncClient, Awaitable[object]]):
             while ready and len(tasks) - consumer.leases.abandoned < self._options.concurrency:
                 if consumer.leases.start(lease := ready.popleft(), time.monotonic()):
                     # An eager task factory would run the handler here, and through it this function.
-                    tasks[lease] = asyncio.Task(work(lease), loop=loop, context=context.copy())
+                    tasks[lease] = asyncio.Task(work(lease), loop=loop, context=copy_for_job(context))
 
         async def work(lease: Lease) -> None:
             # A task that is canceled before its first step never gets here, so only now may it be canceled.

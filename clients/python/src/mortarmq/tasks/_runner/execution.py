@@ -111,6 +111,8 @@ class Execution:
         """Is set if the attempt is fatal, and takes whether the broker has stored the death."""
         self.was_stopped = False
         """Whether it was told to stop before its function had ended."""
+        self.has_ended = False
+        """Whether its settlement is known."""
         self.thread_calls: set[Future[Any]] = set()
         """Its unfinished calls in the event loop's executor, as with `asyncio.to_thread`."""
         self._report = report
@@ -176,6 +178,8 @@ class Execution:
         self.log.failure(settlement, cause, error)
         if is_fatal(self.fields, settlement):
             log, context = self.log, copy_context()
+            # A filter of the app may ask for `current_job`, which would hide a job that has ended.
+            context.run(current_execution.set, None)
             unlogged = None if logged_error.get() is error else error
             self.log_conclusion = lambda is_dead: context.run(
                 log.conclusion, is_dead, cause, unlogged if is_dead else error
@@ -310,7 +314,11 @@ logged_error: ContextVar[BaseException | None] = ContextVar("mortarmq_logged_err
 def current_job() -> Delivery:
     """The running job, with its `id` and `attempt`. `lease_lost` and `check_lease()` say whether it must stop.
 
-    In a task that was called directly, this is a stand-in: a first attempt whose `id` is `None`.
+    In a task that was called directly, or a thread that has outlived its job, this is a stand-in: a first attempt
+    whose `id` is `None`.
     """
-    message = handled.get()
+    message, execution = handled.get(), current_execution.get()
+    if execution and execution.message is message and execution.has_ended:
+        # The thread may now work for another job. If it still works for a stopped one, it must learn of that.
+        return Delivery(b"{}", lease_lost=execution.message.lease_lost)
     return message if isinstance(message, Delivery) else Delivery(b"{}")

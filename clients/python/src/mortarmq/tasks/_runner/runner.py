@@ -12,6 +12,7 @@ from contextvars import copy_context
 from typing import Any
 
 from ..._consumer import TRANSIENT
+from ..._context import copy_for_job, empty_context
 from ...errors import MortarMQError
 from .._definition import Definition
 from .._registry import Registry
@@ -34,7 +35,7 @@ _Queue = queue.SimpleQueue[Execution | None]
 class Runner:
     """It decides nothing: the dispatcher limits how many jobs it has.
 
-    Each job gets a copy of the creator's context, with the changes that the start hooks have made to it.
+    Each job gets a copy of the context of the start hooks, which begins empty.
 
     Args:
         fail: Stops the worker.
@@ -63,7 +64,7 @@ class Runner:
 
         self._report = report
         self._fail = fail
-        self._context = copy_context()
+        self._context = empty_context()
         self._closed = threading.Event()
         self.outcomes = Outcomes(self._client, self._closed, fail)
         self.hooks = Hooks(registry, self._context, self._event_loop)
@@ -82,6 +83,11 @@ class Runner:
         self._unreported: deque[Event] = deque()
         self._configuring: set[str] = set()
         registry.runners.add(self)
+
+    def inherit_context(self) -> None:
+        """Gives the hooks and jobs the caller's context variables, in which a test may have its fixtures."""
+        for variable, value in copy_context().items():
+            self._context.run(variable.set, value)
 
     def prepare_topics(self) -> None:
         """Creates the missing topics of its tasks, and checks the others."""
@@ -129,7 +135,7 @@ class Runner:
                 self._conclusions.run(*execution)
                 continue
 
-            settlement = self._context.copy().run(self.outcomes.run, execution, is_callers_thread=True)
+            settlement = copy_for_job(self._context).run(self.outcomes.run, execution, is_callers_thread=True)
             self.is_lent_thread_idle = True
             self._finish(execution, settlement)
             self._flush()
@@ -185,6 +191,7 @@ class Runner:
 
     def _finish(self, execution: Execution, settlement: Settlement) -> None:
         del self._executions[execution.number]
+        execution.has_ended = True
         if execution.was_stopped:
             # Another thread of the job may still wait for a save.
             report_slow_waits(lambda other: other is execution)
@@ -221,7 +228,7 @@ class Runner:
                 self._flush()
 
             started_at = monotonic()
-            settlement = self._context.copy().run(self.outcomes.run, execution)
+            settlement = copy_for_job(self._context).run(self.outcomes.run, execution)
             # The report may bring the next job, which must find this thread idle.
             self._idle.append(None)
             self._finish(execution, settlement)
@@ -230,7 +237,9 @@ class Runner:
 
     def _create_task(self, loop: EventLoop, execution: Execution, start_by: float) -> None:
         # The loop's task factory could start the job eagerly, before it can be canceled.
-        job = asyncio.Task(self._work_async(loop, execution, start_by), loop=loop.loop, context=self._context.copy())
+        job = asyncio.Task(
+            self._work_async(loop, execution, start_by), loop=loop.loop, context=copy_for_job(self._context)
+        )
         self._async_jobs[job] = execution.number
         job.add_done_callback(self._end_task)
 
