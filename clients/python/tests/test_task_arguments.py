@@ -214,3 +214,45 @@ def test_bad_declarations():
     ]:
         with pytest.raises((TypeError, ValueError), match=text):
             app.task(function, **{"name": "task"} | options)
+
+
+class Address(BaseModel):
+    kind: Literal["address"] = "address"
+    city: str | None = None
+    street: str | None = None
+
+
+class Patch(BaseModel):
+    model_config = ConfigDict(extra="forbid")
+    name: str | None = None
+    tax: float = 10.5
+    revision: UUID = Field(default_factory=uuid4)
+    addresses: dict[str, list[Address]] = Field(default={}, alias="places")
+
+
+def test_partial_model_stays_partial(app):
+    seen = []
+
+    @app.task
+    def update(patches: list[Patch]) -> Patch:
+        seen.extend(patches)
+        return patches[0]
+
+    patches = [Patch(name=None, places={"home": [Address(city="Bonn")]}), Patch(), Patch(tax=10.5)]
+    job = update.enqueue(patches)
+    app.drain()
+
+    for sent, arrived in zip([*patches, patches[0]], [*seen, job.result(0)], strict=True):
+        assert arrived.model_dump(exclude_unset=True) == sent.model_dump(exclude_unset=True)
+        assert arrived.model_dump() == sent.model_dump()
+
+
+def test_partial_model_that_would_arrive_complete_is_refused(app):
+    as_list = PlainSerializer(lambda it: [it.city, it.street])
+    from_list = PlainValidator(lambda it: Address(city=it[0], street=it[1]) if isinstance(it, list) else it)
+
+    @app.task
+    def move(address: Annotated[Address, from_list, as_list]) -> None: ...
+
+    with pytest.raises(TypeError, match="would arrive with other fields set"):
+        move.enqueue(Address(city="Bonn"))

@@ -4,13 +4,25 @@ import dataclasses
 import inspect
 import json
 from collections import deque
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import suppress
 from datetime import datetime
 from enum import Enum
 from typing import Any
 
-from pydantic import BaseModel, PydanticUserError, Secret, SecretBytes, SecretStr, TypeAdapter, ValidationError
+from pydantic import (
+    BaseModel,
+    PydanticUserError,
+    RootModel,
+    Secret,
+    SecretBytes,
+    SecretStr,
+    TypeAdapter,
+    ValidationError,
+)
+
+_UNSET = "mortarmq_unset"
+"""In the JSON of a model, lists the fields that were not set. Leaving them out would run their factories again."""
 
 
 class Adapter:
@@ -26,13 +38,52 @@ class Adapter:
         valid = _validate(self._adapter.validate_python, value)
         text = self._adapter.dump_json(valid, by_alias=True, round_trip=True, warnings="error")
 
+        encoded = json.loads(text)
+        for model, members in _models(valid, encoded):
+            if unset := type(model).model_fields.keys() - model.model_fields_set:
+                members[_UNSET] = sorted(unset)
+
         # Pydantic does not validate the fields of an instance again, and it writes some values in a lossy form.
-        _check_unchanged(valid, _validate(self._adapter.validate_json, text))
-        return json.loads(text)
+        _check_unchanged(valid, self.decode(encoded))
+        return encoded
 
     def decode(self, value: object) -> object:
         # A strict type accepts its JSON form only from JSON text.
-        return _validate(self._adapter.validate_json, json.dumps(value))
+        text = json.dumps(value)
+        if _UNSET not in text:
+            return _validate(self._adapter.validate_json, text)
+
+        decoded = _validate(self._adapter.validate_json, json.dumps(json.loads(text, object_hook=_without_unset)))
+        for model, members in _models(decoded, value):
+            model.model_fields_set.difference_update(members.get(_UNSET, ()))
+        return decoded
+
+
+def _without_unset(members: dict[str, object]) -> dict[str, object]:
+    return {name: it for name, it in members.items() if name != _UNSET}
+
+
+def _models(value: Any, encoded: Any) -> Iterator[tuple[BaseModel, dict[str, Any]]]:
+    """The models in a value, each with its JSON object. It misses those that a serializer has moved."""
+    pairs: list[tuple[object, object]] = []
+    if isinstance(value, RootModel):
+        pairs = [(value.root, encoded)]
+    elif isinstance(value, Mapping) and isinstance(encoded, dict):
+        # A key can have another form in JSON. It then has the same position.
+        by_position = zip(value.items(), encoded.values(), strict=False)
+        pairs = [(part, encoded.get(key, fallback)) for (key, part), fallback in by_position]
+    elif isinstance(value, list | tuple | deque) and isinstance(encoded, list):
+        pairs = list(zip(value, encoded, strict=False))
+    elif isinstance(encoded, dict) and (parts := _parts(value)) is not None:
+        if isinstance(value, BaseModel):
+            yield value, encoded
+        fields = getattr(type(value), "model_fields", None) or getattr(value, "__pydantic_fields__", {})
+        aliases = {name: it.serialization_alias for name, it in fields.items()}
+        pairs = [(part, encoded.get(aliases.get(name) or name)) for name, part in parts.items()]
+
+    for part, encoded_part in pairs:
+        if isinstance(encoded_part, dict | list):
+            yield from _models(part, encoded_part)
 
 
 def _validate(validate: Callable[[Any], object], value: object) -> object:
@@ -56,6 +107,9 @@ def _check_unchanged(sent: Any, decoded: Any) -> None:
     ) and parts.keys() == decoded_parts.keys():
         for key, part in parts.items():
             _check_unchanged(part, decoded_parts[key])
+        if isinstance(sent, BaseModel) and sent.model_fields_set != decoded.model_fields_set:
+            problem = f"this {type(sent).__name__} would arrive with other fields set, which `exclude_unset` shows"
+            raise ValueError(f"{problem}; set every field, or pass the dict from `model_dump`")
         return
 
     if isinstance(sent, Secret | SecretBytes | SecretStr):
