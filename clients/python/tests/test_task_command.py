@@ -394,11 +394,11 @@ def test_death_with_its_process_is_one_error_in_the_app(app, launch, tmp_path, t
 def test_error_text_forges_no_line_of_the_log(app, launch):
     worker = launch("shop:other")
     with pytest.raises(JobFailedError):
-        enqueue(app, "refuse", text="\x1b[2K\nforged\rforged\u2028forged").result(30)
+        enqueue(app, "refuse", text="\x1b[2K\nforged\rforged\u2028forged\u202e").result(30)
     worker.terminate()
 
     log = worker.stderr.read()
-    assert ("is dead" in log, "Traceback" in log, "\x1b" in log) == (True, True, False)
+    assert ("is dead" in log, "Traceback" in log, "\x1b" in log, "\u202e" in log) == (True, True, False, False)
     assert not [line for line in log.splitlines() if line.startswith("forged")]
 
 

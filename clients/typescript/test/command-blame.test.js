@@ -34,6 +34,16 @@ for (const [kind, message] of [
   });
 }
 
+test("the text of an uncaught error forges no line of the log", async (t) => {
+  const { task, start } = application(t);
+  const worker = start();
+  await assert.rejects((await task.enqueue("forge")).result(), /ended with status 1: Error: bad/);
+
+  await until(() => /at .*tasks\.js/.test(worker.output));
+  assert.doesNotMatch(worker.output, /^forged/m);
+  assert(!worker.output.includes("\x1b") && !worker.output.includes("\u202e"), worker.output);
+});
+
 test("the async context alone costs no attempt", async (t) => {
   const { task, start, go } = application(t);
   const worker = start();

@@ -23,6 +23,7 @@ export function application(t, { options = {}, prelude = "", app = "new App()" }
       pid: () => process.pid,
       hold: async ({ attempt }) => (await untilGo(), attempt),
       forget: () => void sleep(50).then(() => { throw new Error("forgotten"); }),
+      forge: () => new Promise(() => setTimeout(() => { throw new Error("bad\\nforged\\x1b[2K\\u202e"); })),
       forgetAndHold: () => (FUNCTIONS.forget(), new Promise(() => {})),
       share: ({ attempt }) => ((kept.timer ??= setInterval(() => kept.callback?.(), 10)), untilGo().then(() => attempt)),
       throwInShared: () => new Promise(() => (kept.timer ??= setInterval(fail, 10), kept.callback = fail)),

@@ -109,7 +109,7 @@ test("tasks with the same problem share one warning", async (t) => {
 });
 
 test("the text of an error forges no line of the log", async () => {
-  const text = "no user ada\nmortarmq: forged\rmortarmq: forged\u2028mortarmq: forged\x1b[2K";
+  const text = "no user ada\nmortarmq: forged\rmortarmq: forged\u2028mortarmq: forged\x1b[2K\u202e";
   const writers = [
     (stream) => new Console(stream),
     (stream) => ({ ...newLogger(), error: (line) => stream.write(line) }),
@@ -119,7 +119,7 @@ test("the text of an error forges no line of the log", async () => {
       const output = (await outputOf(writer, error)).chunks.join("");
       assert.match(output, /no user ada|outer/);
       assert.doesNotMatch(output, /^mortarmq: forged/m);
-      assert(!output.includes("\x1b"), output);
+      assert(!output.includes("\x1b") && !output.includes("\u202e"), output);
     }
   }
 });

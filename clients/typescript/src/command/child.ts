@@ -7,7 +7,7 @@ import { Worker as Thread } from "node:worker_threads";
 
 import { nodesOf } from "../client/index.js";
 import { CANCELLATION_MS } from "../consumer/index.js";
-import type { Log, LogRecord } from "../dispatcher/log.js";
+import { Log, writeRecord, type LogRecord } from "../dispatcher/log.js";
 import type { Report } from "../dispatcher/protocol.js";
 import { HEARTBEAT_MS } from "../dispatcher/slots.js";
 import { exchange, transportInUse } from "../http.js";
@@ -120,6 +120,11 @@ class ParentLink implements Parent {
     let problem: string | undefined;
     process.on("uncaughtExceptionMonitor", (error) => {
       problem = summarize(error);
+      if (process.listenerCount("uncaughtException") === 0 && !process.hasUncaughtExceptionCaptureCallback()) {
+        // Node.js would print the error with its control characters, which can come from a job's input.
+        new Log(writeRecord.bind(null, console)).error(`mortarmq: uncaught exception: ${problem}`, undefined, error);
+        process.exit(1);
+      }
       // The process gets another turn only if the app has handled the exception.
       setImmediate(() => (problem = undefined));
     });

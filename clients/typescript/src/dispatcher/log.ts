@@ -129,7 +129,7 @@ function escapePercents(text: string): string {
 
 /** Keeps a text on one line, and harmless for a terminal. It can have a part of a job's input. */
 function escapeControls(text: string): string {
-  return text.replace(/(?!\t)[\p{Cc}\u2028\u2029]/gu, (character) =>
+  return text.replace(/(?!\t)[\p{Cc}\p{Bidi_Control}\u2028\u2029]/gu, (character) =>
     character === "\n" ? "\\n" : `\\u${character.charCodeAt(0).toString(16).padStart(4, "0")}`,
   );
 }

@@ -9,7 +9,8 @@ _SUMMARY_BYTES_MAX = 500
 """The header of a dead letter keeps little more."""
 _FRAME_LIMITS = (None, -20, -10, -5, -2, -1)
 _PART_BYTES_MAX = 1000
-_CONTROLS = re.compile(r"[\x00-\x08\x0a-\x1f\x7f-\x9f]")
+_CONTROLS = re.compile(r"[\x00-\x08\x0a-\x1f\x7f-\x9f\u061c\u200e\u200f\u202a-\u202e\u2066-\u2069]")
+"""The control characters except the tab, and those that change the direction of text."""
 _CUT = "[...]\n"
 
 
@@ -39,7 +40,11 @@ def summarize(error: BaseException) -> str:
 
 def escape_controls(line: str) -> str:
     """Makes a line harmless for a terminal. The text of an error can have a part of a job's arguments."""
-    return _CONTROLS.sub(lambda match: f"\\x{ord(match[0]):02x}", line)
+    return _CONTROLS.sub(lambda match: _escape(ord(match[0])), line)
+
+
+def _escape(code: int) -> str:
+    return f"\\x{code:02x}" if code <= 0xFF else f"\\u{code:04x}"
 
 
 def _start_of(text: str, size: int) -> str:
