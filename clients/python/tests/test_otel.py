@@ -59,6 +59,7 @@ def test_trace_follows_a_job(client, broker, topic, drain, spans):
         "messaging.destination.name": topic,
         "messaging.destination.partition.id": "0",
         "messaging.message.id": "0:1",
+        "messaging.mortarmq.job.id": client.peek(topic)[0].id,
         "server.address": "127.0.0.1",
         "server.port": int(broker.url.rpartition(":")[2]),
     }

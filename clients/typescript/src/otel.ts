@@ -20,7 +20,7 @@ interface Carrier {
 }
 
 interface Stored {
-  messages: { partition: number; offset: number }[];
+  messages: { id: string; partition: number; offset: number }[];
 }
 
 /**
@@ -39,7 +39,7 @@ export class OpenTelemetry implements Tracing {
   process<T>(message: Delivery, url: string, run: () => Promise<T>): Promise<T> {
     const attributes = {
       ...common("process", "process", message.topic, url),
-      ...position(message.partition, message.sequence),
+      ...identity(message.id, message.partition, message.sequence),
       "messaging.consumer.group.name": message.group,
       "messaging.message.body.size": message.value.length,
       "messaging.mortarmq.message.attempt": message.attempt,
@@ -79,7 +79,7 @@ export class OpenTelemetry implements Tracing {
       const response = await send({ ...request, body });
 
       const stored = (response as Partial<Stored> | undefined)?.messages?.[0];
-      if (stored && messages.length === 1) span.setAttributes(position(stored.partition, stored.offset + 1));
+      if (stored && messages.length === 1) span.setAttributes(identity(stored.id, stored.partition, stored.offset + 1));
       return response;
     });
   }
@@ -120,8 +120,9 @@ function common(operationType: string, name: string, topic: string, url: string)
   };
 }
 
-function position(partition: number, sequence: number): Attributes {
+function identity(id: string, partition: number, sequence: number): Attributes {
   return {
+    "messaging.mortarmq.job.id": id,
     "messaging.destination.partition.id": String(partition),
     "messaging.message.id": `${partition}:${sequence}`,
   };

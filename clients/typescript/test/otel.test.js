@@ -47,6 +47,7 @@ test("a trace follows a job", async (t) => {
     "messaging.destination.name": topic,
     "messaging.destination.partition.id": "0",
     "messaging.message.id": "0:1",
+    "messaging.mortarmq.job.id": (await client.peek(topic))[0].id,
     "server.address": "127.0.0.1",
     "server.port": Number(new URL(broker.url).port),
   });

@@ -35,8 +35,8 @@ class OpenTelemetry:
 
     @contextmanager
     def _process(self, message: Delivery, url: str) -> Iterator[None]:
-        attributes = _common("process", "process", message.topic, url) | _position(message.partition, message.sequence)
-        attributes |= {
+        attributes = _common("process", "process", message.topic, url)
+        attributes |= _identity(message.id, message.partition, message.sequence) | {
             "messaging.consumer.group.name": message.group,
             "messaging.message.body.size": len(message.value),
             "messaging.mortarmq.message.attempt": message.attempt,
@@ -74,7 +74,7 @@ class OpenTelemetry:
             yield traced
 
             if len(stored := traced.response.get("messages", ())) == 1:
-                span.set_attributes(_position(stored[0]["partition"], stored[0]["offset"] + 1))
+                span.set_attributes(_identity(stored[0].get("id"), stored[0]["partition"], stored[0]["offset"] + 1))
 
     @contextmanager
     def _settle(self, request: Request, settling: Settling, url: str) -> Iterator[_Traced]:
@@ -128,8 +128,12 @@ def _name(attributes: _Attributes) -> str:
     return f"{attributes['messaging.operation.name']} {attributes['messaging.destination.name']}"
 
 
-def _position(partition: int, sequence: int) -> _Attributes:
-    return {"messaging.destination.partition.id": str(partition), "messaging.message.id": f"{partition}:{sequence}"}
+def _identity(job_id: str | None, partition: int, sequence: int) -> _Attributes:
+    job: _Attributes = {"messaging.mortarmq.job.id": job_id} if job_id else {}
+    return job | {
+        "messaging.destination.partition.id": str(partition),
+        "messaging.message.id": f"{partition}:{sequence}",
+    }
 
 
 def _batch(count: int) -> _Attributes:
