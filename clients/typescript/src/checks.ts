@@ -81,3 +81,17 @@ export function kindOf(value: unknown): string {
   if (value && Object.getPrototypeOf(value) === Object.prototype) return "Object";
   return Object.prototype.toString.call(value).slice("[object ".length, -1);
 }
+
+/** As `JSON.parse`, but it throws for an integer that it would round, such as a 64-bit id from another language. */
+export function parseExactly(text: string): unknown {
+  const value: unknown = JSON.parse(text);
+  if (!/\d{16}/.test(text)) return value;
+
+  for (const [token] of text.matchAll(/"[^"\\]*(?:\\.[^"\\]*)*"|-?\d[\d.eE+-]*/g)) {
+    // JavaScript writes its own large numbers with digits that are rounded, so those must pass.
+    if (/^-?\d{16,}$/.test(token) && String(Number(token)) !== token) {
+      throw new RangeError(`JavaScript cannot hold the integer ${token.slice(0, 40)}; send it as a string`);
+    }
+  }
+  return value;
+}

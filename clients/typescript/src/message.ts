@@ -3,7 +3,7 @@
 import { AsyncLocalStorage } from "node:async_hooks";
 import { types } from "node:util";
 
-import { checkJson, checkNames, checkNoOptions, checkNoTimestamp, warn } from "./checks.js";
+import { checkJson, checkNames, checkNoOptions, checkNoTimestamp, parseExactly, warn } from "./checks.js";
 import { Postpone } from "./errors.js";
 import { shared, shareClasses } from "./copies.js";
 
@@ -126,10 +126,10 @@ export class Message {
     return utf8.decode(this.value);
   }
 
-  /** The value, parsed as JSON. The type is not checked, and integers above 2^53 are rounded. */
+  /** The value, parsed as JSON. The type is not checked. Throws for an integer that would be rounded. */
   // eslint-disable-next-line @typescript-eslint/no-unnecessary-type-parameters -- It saves every handler a cast.
   json<T = unknown>(): T {
-    return JSON.parse(this.text()) as T;
+    return parseExactly(this.text()) as T;
   }
 
   /** The W3C trace context that it was published with. */

@@ -93,6 +93,21 @@ test("JSON changes no input", async () => {
   }
 });
 
+test("an integer that JavaScript cannot hold fails the attempt", async () => {
+  const { app, task, drain } = define({ maxAttempts: 1 }, (input) => input);
+  const exact = [2 ** 53, 2 ** 60, -1e300, 0.1234567890123456, 'a "1234567890123456789"'];
+  const job = await task.enqueue(exact);
+  const foreign = await client.publish(task.name, '{"ids": ["\\\\", 1234567890123456789]}');
+  await assert.rejects(task.enqueued(), /cannot hold the integer/);
+
+  await drain();
+  assert.deepEqual(await job.result(), exact);
+  await assert.rejects(
+    app.job(foreign.id).result(),
+    /cannot hold the integer 1234567890123456789; send it as a string/,
+  );
+});
+
 test("a bad input at the worker is a failed attempt", async () => {
   const { task, drain } = define({ schema: z.object({ n: z.number() }) }, fail);
   await drain();

@@ -1,6 +1,6 @@
 /** The jobs that a task lists. */
 
-import { isError } from "../checks.js";
+import { isError, parseExactly } from "../checks.js";
 import type { Client } from "../client/index.js";
 import type { JobFilter } from "../client/jobs.js";
 import type { Job, JobMessage } from "../views.js";
@@ -73,7 +73,7 @@ async function inputOf(task: Definition, { message }: Job): Promise<Decoded> {
 /** It never throws, because a job from another version of the application must not hide the others. */
 export async function decodeInput(task: Definition, value: Uint8Array): Promise<Decoded> {
   try {
-    const payload: unknown = JSON.parse(Buffer.from(value).toString());
+    const payload = parseExactly(Buffer.from(value).toString());
     return { input: task.schema ? await validate(task.name, task.schema, payload) : payload };
   } catch (error) {
     return { inputError: isError(error) ? error.message : String(error) };
