@@ -53,7 +53,7 @@ def write(numbers):
 def work():
     with ConnectionPool(URL, min_size=4, open=True) as pool, Client() as client:
 
-        @idempotent(pool, key=lambda message: message.headers["message-id"])
+        @idempotent(pool, scope="orders", key=lambda message: message.headers["message-id"])
         def ship(message, db):
             db.execute("INSERT INTO shipments VALUES (%s)", (message.json()["number"],))
 

@@ -44,7 +44,7 @@ def work_with_sqlite(file, group, last_call):
         with closing(connect()) as db, db:
             pay(message, db)
 
-    handler = sqlite.idempotent(connect, key=payment_id)(pay) if group == "once" else pay_naively
+    handler = sqlite.idempotent(connect, scope="test", key=payment_id)(pay) if group == "once" else pay_naively
     Worker(Client(), "payments", lambda it: (handler(it), crash_at(last_call)), group=group, **OPTIONS).run()
 
 
@@ -65,7 +65,7 @@ async def work_with_postgres(schema, group, last_call):
         crash_at(last_call)
 
     async with AsyncConnectionPool(f"options=-csearch_path={schema}", open=False) as pool:
-        handler = postgres.async_idempotent(pool, key=payment_id)(pay) if group == "once" else pay_naively
+        handler = postgres.async_idempotent(pool, scope="test", key=payment_id)(pay) if group == "once" else pay_naively
         await AsyncWorker(AsyncClient(), "payments", handle, group=group, **OPTIONS).run()
 
 

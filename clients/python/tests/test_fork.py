@@ -181,10 +181,11 @@ def test_p4_inherited_pool_stops_the_worker(run, style):
         def child():
             try:
                 if style == "asyncio":
-                    handler = postgres.async_idempotent(pool, key=Delivery.json)(lambda *_: asyncio.sleep(0))
+                    once = postgres.async_idempotent(pool, scope="test", key=Delivery.json)
+                    handler = once(lambda *_: asyncio.sleep(0))
                     asyncio.run(AsyncWorker(AsyncClient(), topic, handler).run(until_empty=True))
                 else:
-                    work(postgres.idempotent(pool, key=Delivery.json)(lambda *_: None))
+                    work(postgres.idempotent(pool, scope="test", key=Delivery.json)(lambda *_: None))
             except RuntimeError as error:
                 print("another process" in str(error))
 
@@ -211,7 +212,7 @@ def test_child_leaves_the_transaction_alone(run, adapter, tmp_path):
 
         file = {str(tmp_path / "db")!r}
         with ConnectionPool(open=True) as pool:
-            @{adapter}, key=lambda _: file)
+            @{adapter}, scope="test", key=lambda _: file)
             def handler(message, db):
                 os.waitpid(os.fork() or sys.exit(), 0)
                 print("applied")

@@ -40,7 +40,7 @@ class Database:
                     with suppress(StopIteration):
                         steps.throw(error)
 
-        return self.idempotent(**{"key": lambda message: message.json()} | options)(apply)
+        return self.idempotent(**{"scope": "test", "key": lambda message: message.json()} | options)(apply)
 
     def effects(self):
         return sorted(text for (text,) in self.query("SELECT text FROM effects"))
@@ -57,7 +57,7 @@ class AsyncDatabase(Database):
                     with suppress(StopIteration):
                         steps.throw(error)
 
-        handler = self.idempotent(**{"key": lambda message: message.json()} | options)(apply)
+        handler = self.idempotent(**{"scope": "test", "key": lambda message: message.json()} | options)(apply)
         return lambda message: self.run(handler(message))
 
 
@@ -90,8 +90,9 @@ def insert(message):
 
 def test_a_key_takes_effect_once_per_scope(database):
     handler, shared = database.handler(insert), database.handler(insert, scope="shared")
-    for value, group in [(b"1", "a"), (b"1", "a"), (b'"1"', "a"), (b'"\'); --"', "a"), (b"1", "b")]:
+    for value, group in [(b"1", "a"), (b"1", "a"), (b'"1"', "a"), (b'"\'); --"', "a")]:
         handler(Delivery(value, group=group))
+    database.handler(insert, scope="other")(Delivery(b"1", group="b"))
     for group in "cd":
         shared(Delivery(b"1", group=group))
     assert database.effects() == ["a", "a", "b", "c"]
@@ -160,7 +161,7 @@ def test_p4_a_missing_key_is_an_error_and_not_a_repeat(database):
 
 
 def test_p4_with_sqlite_neither_an_early_commit_nor_a_coroutine_records_the_key(tmp_path):
-    once = sqlite.idempotent(lambda: sqlite3.connect(tmp_path / "db"), key=lambda _: 1)
+    once = sqlite.idempotent(lambda: sqlite3.connect(tmp_path / "db"), scope="test", key=lambda _: 1)
     calls = []
 
     async def coroutine(_, db):
@@ -179,7 +180,7 @@ def test_p4_an_async_generator_does_not_record_the_key(tmp_path):
         yield
 
     with pytest.raises(TypeError, match="instead of doing its work"):
-        sqlite.idempotent(tmp_path / "db", key=lambda _: 1)(generator)(Delivery(b""))
+        sqlite.idempotent(tmp_path / "db", scope="test", key=lambda _: 1)(generator)(Delivery(b""))
 
 
 @pytest.mark.parametrize("isolation_level", [None, "DEFERRED"])
@@ -192,7 +193,7 @@ def test_p4_with_sqlite_nothing_is_written_after_the_transaction_has_ended(tmp_p
     def connect():
         return sqlite3.connect(tmp_path / "db", isolation_level=isolation_level)
 
-    @sqlite.idempotent(connect, key=lambda _: 1)
+    @sqlite.idempotent(connect, scope="test", key=lambda _: 1)
     def handler(_, db):
         if is_cached:
             db.execute(write)
@@ -206,7 +207,7 @@ def test_p4_with_sqlite_nothing_is_written_after_the_transaction_has_ended(tmp_p
     with closing(connect()) as db:
         db.execute("CREATE TABLE effects (id NOT NULL)")
         # Rolling back the creation of the helper's table would empty the statement cache.
-        sqlite.idempotent(connect, key=lambda _: 0)(lambda *_: None)(Delivery(b""))
+        sqlite.idempotent(connect, scope="test", key=lambda _: 0)(lambda *_: None)(Delivery(b""))
         with pytest.raises(sqlite3.DatabaseError) as caught:
             handler(Delivery(b""))
         assert db.execute("SELECT * FROM effects").fetchall() == []
@@ -214,7 +215,7 @@ def test_p4_with_sqlite_nothing_is_written_after_the_transaction_has_ended(tmp_p
 
 
 def test_with_sqlite_a_denied_commit_is_explained(tmp_path):
-    @sqlite.idempotent(tmp_path / "db", key=lambda _: 1)
+    @sqlite.idempotent(tmp_path / "db", scope="test", key=lambda _: 1)
     def handler(_, db):
         with db:
             pass
@@ -230,7 +231,7 @@ def test_with_sqlite_a_rollback_on_closing_does_not_hide_the_handlers_exception(
             self.rollback()
             super().close()
 
-    @sqlite.idempotent(lambda: sqlite3.connect(tmp_path / "db", factory=Connection), key=lambda _: 1)
+    @sqlite.idempotent(lambda: sqlite3.connect(tmp_path / "db", factory=Connection), scope="test", key=lambda _: 1)
     def handler(*_):
         raise ValueError("declined")
 
@@ -273,10 +274,12 @@ def test_outage_spends_no_attempt(kind, client, topic, start, tmp_path, caplog):
 
     with ConnectionPool(min_size=1, timeout=0.05, open=True) as pool, ExitStack() as outage:
         if kind == "sqlite":
-            once = sqlite.idempotent(lambda: sqlite3.connect(tmp_path / "db", timeout=0), key=Delivery.json)
+            once = sqlite.idempotent(
+                lambda: sqlite3.connect(tmp_path / "db", timeout=0), scope="test", key=Delivery.json
+            )
             outage.enter_context(closing(sqlite3.connect(tmp_path / "db"))).execute("BEGIN IMMEDIATE")
         else:
-            once = postgres.idempotent(pool, key=lambda _: uuid.uuid4())
+            once = postgres.idempotent(pool, scope="test", key=lambda _: uuid.uuid4())
             outage.enter_context(pool.connection(timeout=30))
 
         run = start(topic, once(lambda message, _: seen.append((message.attempt, message.cause))), until_empty=True)
@@ -309,7 +312,7 @@ def test_sqlite_commit_is_synchronous(tmp_path, begin):
         db.row_factory = lambda _, row: row[0]
         return db
 
-    @sqlite.idempotent(connect, key=lambda _: 1)
+    @sqlite.idempotent(connect, scope="test", key=lambda _: 1)
     def handler(_, db):
         levels.extend(db.execute(f"PRAGMA {name}.synchronous").fetchone() for name in ("main", "other"))
 
@@ -346,7 +349,7 @@ def test_p4_transaction_control_is_rejected(database):
 @pytest.mark.parametrize("database", ["postgres"], indirect=True)
 @pytest.mark.parametrize("statement", ["COMMIT", "ROLLBACK"])
 def test_p4_own_cursor_cannot_split_the_effect(database, statement):
-    @database.idempotent(key=Delivery.json)
+    @database.idempotent(scope="test", key=Delivery.json)
     def handler(_, db):
         db.execute("INSERT INTO effects VALUES ('debit')")
         psycopg.ClientCursor(db).execute(statement)
@@ -360,9 +363,9 @@ def test_p4_own_cursor_cannot_split_the_effect(database, statement):
 
 def test_bad_function_fails_at_decoration(database):
     with pytest.raises(TypeError, match="key must be a function"):
-        database.idempotent(key="id")
+        database.idempotent(scope="test", key="id")
     with pytest.raises(TypeError, match="message, db"):
-        database.idempotent(key=Delivery.json)(lambda message: None)
+        database.idempotent(scope="test", key=Delivery.json)(lambda message: None)
 
 
 def test_bad_database_fails_at_decoration():
@@ -373,12 +376,14 @@ def test_bad_database_fails_at_decoration():
             (postgres.async_idempotent, ConnectionPool(open=False)),
         ]:
             with pytest.raises(TypeError, match="a file|Pool, not"):
-                idempotent(database, key=Delivery.json)
+                idempotent(database, scope="test", key=Delivery.json)
 
 
 def test_memory_database_warns(caplog):
     calls = []
-    handler = sqlite.idempotent(":memory:", key=Delivery.json)(lambda message, _: calls.append(message.text))
+    handler = sqlite.idempotent(":memory:", scope="test", key=Delivery.json)(
+        lambda message, _: calls.append(message.text)
+    )
 
     handler(Delivery(b"1"))
     assert calls == ["1"]
@@ -394,7 +399,7 @@ def test_wrapped_pool_works():
 
 
 def test_pending_future_records_nothing(tmp_path):
-    handler = sqlite.idempotent(tmp_path / "db", key=Delivery.json)(lambda *_: [Future()])
+    handler = sqlite.idempotent(tmp_path / "db", scope="test", key=Delivery.json)(lambda *_: [Future()])
     for _ in range(2):
         with pytest.raises(TypeError, match="instead of doing its work"):
             handler(Delivery(b"1"))

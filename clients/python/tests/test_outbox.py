@@ -203,7 +203,10 @@ def test_idempotent_function_enqueues_once_with_its_trace_context(database, brok
             client.publish(topic, 7, headers={"traceparent": TRACEPARENT})
 
     with ConnectionPool(kwargs=database.options, open=True) as pool:
-        drain(topic, idempotent(pool, key=lambda it: it.json())(lambda it, db: enqueue(db, "next", it.json())))
+        drain(
+            topic,
+            idempotent(pool, scope="test", key=lambda it: it.json())(lambda it, db: enqueue(db, "next", it.json())),
+        )
     assert database.select("value, headers") == [(b"7", {"traceparent": TRACEPARENT})]
 
 

@@ -47,7 +47,7 @@ def test_returned_postpone_is_no_ack(client, topic, drain):
 
 
 def test_caught_postpone_records_no_key(tmp_path):
-    @sqlite.idempotent(tmp_path / "db", key=lambda message: 1)
+    @sqlite.idempotent(tmp_path / "db", scope="test", key=lambda message: 1)
     def handle(message, db):
         with suppress(Exception):
             message.postpone(1)

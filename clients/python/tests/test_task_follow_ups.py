@@ -81,7 +81,7 @@ def test_missing_topic_is_created(app, mail, serve):
 
 def test_mistakes_fail_at_the_call(app, mail, tmp_path):
     @app.task
-    @sqlite.idempotent(tmp_path / "db", key=lambda: 1)
+    @sqlite.idempotent(tmp_path / "db", scope="test", key=lambda: 1)
     def once(db) -> None:
         mail.follow_up([1])
 

@@ -215,7 +215,7 @@ def test_steps_need_their_task_and_must_not_block_its_event_loop(app, tmp_path):
         thread.join()
 
     @app.task
-    @sqlite.idempotent(tmp_path / "db", key=lambda order: order)
+    @sqlite.idempotent(tmp_path / "db", scope="test", key=lambda order: order)
     def charge(order: str, db: sqlite3.Connection) -> None:
         step.progress(1)
         attempt(step.sleep, "nap", 1)

@@ -168,7 +168,7 @@ def test_the_plain_call_commits_all_or_nothing_and_only_once(client, connect, br
 
 
 def test_p4_an_idempotent_function_that_returns_output_records_nothing(tmp_path):
-    once, calls = sqlite.idempotent(tmp_path / "db", key=lambda _: 1), []
+    once, calls = sqlite.idempotent(tmp_path / "db", scope="test", key=lambda _: 1), []
     with pytest.raises(TypeError, match="must not return Publish"):
         once(lambda *_: Publish("next", [1]))(Delivery(b""))
     once(lambda message, _: calls.append(message))(Delivery(b""))

@@ -118,7 +118,11 @@ for (const [kind, other] of Object.entries(COPIES)) {
   test(`idempotent of the ${kind} copy reports an outage, which costs no attempt`, async (t) => {
     const { app } = newApp();
     const pool = { connect: () => Promise.reject(runInNewContext('new Error("the database is down")')) };
-    const task = app.task(newName(), { maxAttempts: 1 }, other.idempotent(pool, { key: () => 1 }, assert.fail));
+    const task = app.task(
+      newName(),
+      { maxAttempts: 1 },
+      other.idempotent(pool, { scope: "test", key: () => 1 }, assert.fail),
+    );
     const job = await task.enqueue();
 
     const { log, stop } = await work(t, app);

@@ -137,7 +137,9 @@ test("an idempotent function enqueues once, with its trace context", async (t) =
   const topic = await newTopic();
   for (let copies = 0; copies < 2; copies++) await client.publish(topic, 7, { headers: { traceparent: TRACEPARENT } });
 
-  const forward = idempotent(pool, { key: (message) => message.json() }, (_, db) => enqueue(db, "next", 8));
+  const forward = idempotent(pool, { scope: "test", key: (message) => message.json() }, (_, db) =>
+    enqueue(db, "next", 8),
+  );
   await drain(t, topic, forward);
   assert.deepEqual(
     (await rows()).map((row) => row.headers),
@@ -151,7 +153,7 @@ test("a handler cannot pass on its message-id", async (t) => {
   await client.publish(topic, 7, { headers: { "message-id": "first" } });
 
   let refusal;
-  const forward = idempotent(pool, { key: (message) => message.json() }, async (message, db) => {
+  const forward = idempotent(pool, { scope: "test", key: (message) => message.json() }, async (message, db) => {
     await enqueue(db, "next", 8, { headers: { "message-id": "own" } });
     await enqueue(db, "next", 9, { headers: message.headers }).catch((error) => (refusal = error));
   });

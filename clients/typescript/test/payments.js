@@ -22,7 +22,8 @@ async function postgres(schema, group, lastCall) {
     const { id, account } = message.json();
     return db.query("INSERT INTO ledger (id, account) VALUES ($1, $2)", [id, account]);
   };
-  const handler = group === "once" ? idempotent(pool, { key: (message) => message.json().id }, pay) : pay;
+  const handler =
+    group === "once" ? idempotent(pool, { scope: "test", key: (message) => message.json().id }, pay) : pay;
   let calls = 0;
   const handle = async (message) => {
     await handler(message);

@@ -22,7 +22,7 @@ async function database(t) {
   await pool.query(`CREATE SCHEMA ${schema}; CREATE TABLE effects (text text)`);
   return {
     pool,
-    handler: (apply, options) => idempotent(pool, { key: (message) => message.id, ...options }, apply),
+    handler: (apply, options) => idempotent(pool, { scope: "test", key: (message) => message.id, ...options }, apply),
     effects: async () => (await pool.query("SELECT text FROM effects ORDER BY 1")).rows.map(({ text }) => text),
   };
 }
@@ -41,7 +41,7 @@ test("a worker that duplicates every message applies each once", async (t) => {
 test("a key takes effect once per scope", async (t) => {
   const { handler, effects } = await database(t);
   for (const id of [1, 1n, "1", "'); --"]) await handler(insert)(delivery(id, { group: "a" }));
-  await handler(insert)(delivery(1, { group: "b" }));
+  await handler(insert, { scope: "other" })(delivery(1, { group: "b" }));
   for (const group of "cd") await handler(insert, { scope: "shared" })(delivery(1, { group }));
   assert.deepEqual(await effects(), ["a", "a", "b", "c"]);
 });
@@ -114,7 +114,7 @@ test("an outage spends no attempt", async (t) => {
   const seen = [];
   await client.publish(topic, 1);
 
-  let current = idempotent(down, { key: () => 1 }, insert);
+  let current = idempotent(down, { scope: "test", key: () => 1 }, insert);
   const { log, done } = start(t, topic, (message) => current(message), { untilEmpty: true });
   await until(() => log.length > 0);
   current = handler(({ attempt, cause }) => seen.push([attempt, cause]), { key: () => 1 });
@@ -184,8 +184,8 @@ test("a task applies each key once, and has the function's result", async (t) =>
   const { pool, effects } = await database(t);
   const { app } = newApp();
   const apply = async ({ payment }, db, { attempt }) => (await insert({ group: payment }, db), attempt);
-  const charge = app.task(newName(), idempotent(pool, { key: ({ payment }) => payment }, apply));
-  const refund = app.task(newName(), idempotent(pool, { key: (_input, { id }) => id }, apply));
+  const charge = app.task(newName(), idempotent(pool, { scope: "test", key: ({ payment }) => payment }, apply));
+  const refund = app.task(newName(), idempotent(pool, { scope: "refund", key: (_input, { id }) => id }, apply));
 
   const first = await charge.enqueue({ payment: "a" });
   await app.drain({ raiseErrors: true });
@@ -193,11 +193,36 @@ test("a task applies each key once, and has the function's result", async (t) =>
   for (const payment of "bb") await refund.enqueue({ payment });
   await app.drain({ raiseErrors: true });
 
-  assert.deepEqual([await first.result(), await repeat.result()], [1, null]);
+  assert.deepEqual([await first.result(), await repeat.result()], [1, 1]);
   assert.deepEqual(await effects(), ["a", "b", "b"]);
   assert.equal(await charge({ payment: "c" }), 1);
-  const { rows } = await pool.query("SELECT scope FROM _mortarmq_handled WHERE key = 'a'");
-  assert.deepEqual(rows, [{ scope: `${charge.name}/default` }]);
+  await assert.rejects(charge({ payment: "a", amount: 2 }), { name: "Reject", message: /"a" .* with another input/ });
+});
+
+test("a missing scope is refused, with its former value", async (t) => {
+  const [{ handler, effects }, topic] = [await database(t), await newTopic()];
+  const unscoped = handler(insert, { scope: undefined });
+  assert.throws(() => newApp({ name: "shop" }).app.task("pay", unscoped), /`scope: "shop.pay\/default"`/);
+
+  const { id } = await client.publish(topic, 1);
+  await assert.rejects(drain(t, topic, unscoped), new RegExp(`scope: "${topic}/default"`));
+  assert.deepEqual([(await client.job(id)).attempts, await effects()], [0, []]);
+});
+
+test("a table of the previous release gains its columns, or the error has the statement", async (t) => {
+  const { pool } = await database(t);
+  const { schema } = (await pool.query("SELECT current_schema() AS schema")).rows[0];
+  await pool.query(`
+    CREATE TABLE _mortarmq_handled (scope text, key text, handled_at timestamptz DEFAULT now(), PRIMARY KEY (scope, key));
+    INSERT INTO _mortarmq_handled VALUES ('test', 'old');
+    CREATE ROLE ${schema}; GRANT USAGE ON SCHEMA ${schema} TO ${schema}; GRANT ALL ON _mortarmq_handled TO ${schema}`);
+  const limited = new pg.Pool({ options: `-csearch_path=${schema} -crole=${schema}` });
+  t.after(() => limited.end());
+  const charge = (own, apply) => newApp().app.task("pay", idempotent(own, { scope: "test", key: String }, apply));
+
+  await assert.rejects(charge(limited, assert.fail)("new"), /run: ALTER TABLE _mortarmq_handled ADD COLUMN/);
+  assert.deepEqual([await charge(pool, () => 0)("new"), await charge(pool, assert.fail)("old")], [0, undefined]);
+  assert.equal(await charge(limited, assert.fail)("new"), 0);
 });
 
 test("an idempotent task needs its job, and has no follow-up", async (t) => {

@@ -127,14 +127,14 @@ const PROGRAM = `
   typeOf((await (await album.enqueue(1)).progress<string>()).value).is<string | undefined>();
 
   declare const pool: import("pg").Pool;
-  const handler = idempotent(pool, { key: (message) => message.text() }, (message, db) => db.query(message.topic));
+  const handler = idempotent(pool, { scope: "test", key: (message) => message.text() }, (message, db) => db.query(message.topic));
   typeOf(handler).is<(message: Delivery) => Promise<void>>();
-  new Worker(client, "t", idempotent(pool, { key: (message) => message.text() }, (message) => message.attempt));
-  const pay = app.task("pay", idempotent(pool, { key: (input: { id: string }) => input.id }, async ({ id }) => id));
+  new Worker(client, "t", idempotent(pool, { scope: "test", key: (message) => message.text() }, (message) => message.attempt));
+  const pay = app.task("pay", idempotent(pool, { scope: "test", key: (input: { id: string }) => input.id }, async ({ id }) => id));
   typeOf(await (await pay.enqueue({ id: "a" })).result()).is<string | null>();
   // @ts-expect-error
   await pay.enqueue({ id: 1 });
-  const tag = billing.task("tag", { schema }, idempotent(pool, { key: (_input, job) => job.id }, (input, _db, { user }) => {
+  const tag = billing.task("tag", { schema }, idempotent(pool, { scope: "test", key: (_input, job) => job.id }, (input, _db, { user }) => {
     typeOf(input).is<{ tags: string[]; limit: number }>();
     return user;
   }));

@@ -12,14 +12,22 @@ from weakref import WeakKeyDictionary
 
 from psycopg import AsyncConnection, Connection, Error, ProgrammingError, Rollback, sql
 from psycopg.pq import TransactionStatus
+from psycopg.rows import tuple_row
 from psycopg_pool import AsyncConnectionPool, ConnectionPool, NullConnectionPool, PoolTimeout, TooManyRequests
 
-from ._consumer.handler import IdempotentCall, InheritedPoolError, mark_outage
+from ._consumer.handler import IdempotentCall, SetupError, mark_outage
 from ._database import check_finished
 from ._database.decorator import AsyncDecorator, BusinessKey, Decorator, IdempotentFunction, check_key
 from ._database.outbox import DEFAULT_TABLE, async_insert, encode_row, insert
 from ._database.sql import find_transaction_control
-from ._database.table import CREATE_IN_POSTGRES, MAKE_DURABLE_IN_POSTGRES, RECORD
+from ._database.table import (
+    ADD_COLUMNS_IN_POSTGRES,
+    CREATE_IN_POSTGRES,
+    MAKE_DURABLE_IN_POSTGRES,
+    READ_OUTCOME,
+    RECORD,
+    STORE_OUTCOME,
+)
 from ._durations import Duration
 
 # A commit evaluates this cursor and fails, and a rollback removes it. That covers what bypasses `_CheckedCursor`.
@@ -82,13 +90,13 @@ def idempotent(pool: ConnectionPool[Any], *, key: BusinessKey, scope: str | None
     `db`. A type checker accepts the task's arguments as keywords only if `db` comes first.
 
     The key is recorded in the table `_mortarmq_handled`, in the same transaction as the function's writes. If it is
-    already there, the function is skipped, and a task's result is `None`. The function must not commit or roll back;
-    it raises an exception to undo.
+    already there, the function is skipped. A task then has the result of the first call, or is rejected if its
+    arguments differ. The function must not commit or roll back; it raises an exception to undo.
 
     Args:
         pool: It should have as many connections as the worker's concurrency. Open it after any `fork`.
         key: Gets the message or the task's arguments, and returns the business key, such as a payment id.
-        scope: Functions with the same scope share their keys. Defaults to `topic/group`.
+        scope: Is required. Functions with the same scope share their keys, so changing it forgets them.
     """
     check_key(key)
     if isinstance(pool, str | Connection | AsyncConnection | AsyncConnectionPool):
@@ -111,18 +119,25 @@ def idempotent(pool: ConnectionPool[Any], *, key: BusinessKey, scope: str | None
                         checkout.db = db
                         if not has_table:
                             db.execute(CREATE_IN_POSTGRES)
+                            if call.task:
+                                db.execute(ADD_COLUMNS_IN_POSTGRES)
                             db.commit()
                             has_table = True
 
                         with db.transaction():
                             if not db.execute(RECORD, call.record).rowcount:
-                                return None
+                                if not call.task:
+                                    return None
+                                found = db.cursor(row_factory=tuple_row).execute(READ_OUTCOME, call.record)
+                                return call.replay(found.fetchone())
                             db.execute(_GUARD)
                             checkout.has_started = True
                             with _confined_to_transaction(db), IdempotentCall():
                                 check_finished(call.message, result := call.apply(db))
+                            if call.task:
+                                db.execute(STORE_OUTCOME, call.outcome(result))
                             db.execute(_FINISH, prepare=False)
-                    return result if call.keeps_result else None
+                    return result if call.task else None
             raise AssertionError("the last checkout suppresses no error")
 
         return function.describe(handler)
@@ -152,18 +167,25 @@ def async_idempotent(
                         checkout.db = db
                         if not has_table:
                             await db.execute(CREATE_IN_POSTGRES)
+                            if call.task:
+                                await db.execute(ADD_COLUMNS_IN_POSTGRES)
                             await db.commit()
                             has_table = True
 
                         async with db.transaction():
                             if not (await db.execute(RECORD, call.record)).rowcount:
-                                return None
+                                if not call.task:
+                                    return None
+                                found = await db.cursor(row_factory=tuple_row).execute(READ_OUTCOME, call.record)
+                                return call.replay(await found.fetchone())
                             await db.execute(_GUARD)
                             checkout.has_started = True
                             with _confined_to_transaction(db), IdempotentCall():
                                 check_finished(call.message, result := await call.apply(db))
+                            if call.task:
+                                await db.execute(STORE_OUTCOME, call.outcome(result))
                             await db.execute(_FINISH, prepare=False)
-                    return result if call.keeps_result else None
+                    return result if call.task else None
             raise AssertionError("the last checkout suppresses no error")
 
         return function.describe(handler)
@@ -196,7 +218,7 @@ class _Checkout:
 def _checkouts(pool: _AnyPool) -> Iterator[_Checkout]:
     """Enough to pass every connection that a restart of the server has ended."""
     if _is_inherited(pool):
-        raise InheritedPoolError("the pool was opened in another process or event loop; open it where it is used")
+        raise SetupError("the pool was opened in another process or event loop; open it where it is used")
 
     # A wrapper of a pool may have only `connection`.
     for remaining in range(getattr(pool, "max_size", 1), -1, -1):

@@ -10,10 +10,10 @@ from typing import Any
 from ._consumer.handler import IdempotentCall, mark_outage
 from ._database import check_finished
 from ._database.decorator import BusinessKey, Decorator, IdempotentFunction, check_key
-from ._database.table import CREATE_IN_SQLITE
+from ._database.table import CREATE_IN_SQLITE, READ_OUTCOME, RECORD, STORE_OUTCOME
 from .message import log
 
-_RECORD = "INSERT INTO _mortarmq_handled (scope, key) VALUES (?, ?) ON CONFLICT DO NOTHING"
+_RECORD, _READ_OUTCOME, _STORE_OUTCOME = (it.replace("%s", "?") for it in (RECORD, READ_OUTCOME, STORE_OUTCOME))
 _BUSY_TIMEOUT = 30
 _NO_COMMIT = "an idempotent handler must not commit or roll back, which `with db:` and `executescript` also do"
 _ENDED = "the transaction has ended; did the handler catch an SQL error?"
@@ -28,14 +28,14 @@ def idempotent(
     `db`. A type checker accepts the task's arguments as keywords only if `db` comes first.
 
     The key is recorded in the table `_mortarmq_handled`, in the same transaction as the function's writes. If it is
-    already there, the function is skipped, and a task's result is `None`. The function must not commit or roll back;
-    it raises an exception to undo.
+    already there, the function is skipped. A task then has the result of the first call, or is rejected if its
+    arguments differ. The function must not commit or roll back; it raises an exception to undo.
 
     Args:
         database: The file, or a function that opens a new connection to it. Its authorizer, trace callback and
             `synchronous` setting are replaced.
         key: Gets the message or the task's arguments, and returns the business key, such as a payment id.
-        scope: Functions with the same scope share their keys. Defaults to `topic/group`.
+        scope: Is required. Functions with the same scope share their keys, so changing it forgets them.
     """
     check_key(key)
     if isinstance(database, sqlite3.Connection):
@@ -54,18 +54,37 @@ def idempotent(
             with closing(connect()) as db:
                 _begin(db)
                 db.execute(CREATE_IN_SQLITE)
+                if call.task:
+                    _add_columns(db)
                 if not db.execute(_RECORD, call.record).rowcount:
-                    return None
+                    return call.replay(_read_outcome(db, call.record)) if call.task else None
 
                 with _confined_to_transaction(db), IdempotentCall():
                     check_finished(call.message, result := call.apply(db))
+                # Outside the transaction, the statement would begin another, whose commit succeeds.
+                if call.task and db.in_transaction:
+                    db.execute(_STORE_OUTCOME, call.outcome(result))
                 # Unlike `commit`, this fails if an error that the function caught has ended the transaction.
                 db.execute("COMMIT")
-            return result if call.keeps_result else None
+            return result if call.task else None
 
         return function.describe(handler)
 
     return decorate
+
+
+def _add_columns(db: sqlite3.Connection) -> None:
+    """A table that 0.5.0 has created lacks those for tasks."""
+    columns = [it[0] for it in db.execute("SELECT * FROM _mortarmq_handled LIMIT 0").description]
+    for name in ("digest", "result"):
+        if name not in columns:
+            db.execute(f"ALTER TABLE _mortarmq_handled ADD COLUMN {name} TEXT")
+
+
+def _read_outcome(db: sqlite3.Connection, record: tuple[str, str]) -> Any:
+    # The connection may have the application's factories, and is closed next.
+    db.row_factory, db.text_factory = None, str
+    return db.execute(_READ_OUTCOME, record).fetchone()
 
 
 def _begin(db: sqlite3.Connection) -> None:

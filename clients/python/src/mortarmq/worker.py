@@ -17,7 +17,7 @@ from ._consumer import Consumer, Options
 from ._consumer.handler import (
     OUTAGE_PAUSE,
     HandlerCall,
-    InheritedPoolError,
+    SetupError,
     check_callable,
     find_mistake,
     is_outage,
@@ -147,7 +147,7 @@ class _BaseWorker(Generic[C, R]):
         if is_outage(error):
             log.warning("%s/%s: cannot use the database, and will keep trying: %s", message.topic, message.group, error)
             return RELEASE
-        if isinstance(error, InheritedPoolError):
+        if isinstance(error, SetupError):
             return self._stop_and_release(error)
 
         if isinstance(error, Postpone) and error.pause_task:

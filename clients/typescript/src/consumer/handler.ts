@@ -5,7 +5,7 @@ import { types } from "node:util";
 import { isError } from "../checks.js";
 import { Postpone, Reject, Retry } from "../errors.js";
 import { Publish } from "../message.js";
-import { shared } from "../copies.js";
+import { shareClasses, shared } from "../copies.js";
 import type { Settlement } from "./leases.js";
 
 /** Whether a handler has thrown the error to choose its settlement. */
@@ -71,3 +71,10 @@ export function isOutage(error: unknown): boolean {
 }
 
 const outages = shared("outages", () => new WeakSet<Error>());
+
+/** Stops a worker and releases its message, because every message would fail alike. */
+export class SetupError extends TypeError {
+  override name = "SetupError";
+}
+
+shareClasses({ SetupError });

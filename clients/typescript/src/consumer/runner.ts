@@ -7,7 +7,7 @@ import { HandlerTimeoutError } from "../errors.js";
 import { checkNotPostponed, Publish, inherited, type Delivery } from "../message.js";
 import type { Nodes } from "../nodes.js";
 import { Timeout } from "../timeout.js";
-import { findMistake, isOutage } from "./handler.js";
+import { findMistake, isOutage, SetupError } from "./handler.js";
 import { CANCELLATION_MS, Consumer, type Options } from "./index.js";
 import { RELEASE, type Lease, type Settlement } from "./leases.js";
 
@@ -78,6 +78,10 @@ export class Runner {
     try {
       return await (tracing ? tracing.process(message, current, run) : run());
     } catch (error) {
+      if (error instanceof SetupError) {
+        this.consumer.stop({ error });
+        return RELEASE;
+      }
       if (isOutage(error)) {
         const text = `mortarmq ${message.topic}/${message.group}: cannot use the database, and will keep trying`;
         this.#options.logger.error(text, error);

@@ -1,11 +1,15 @@
 /** Everything that the code of an app has registered, as its workers read it. */
 
 import { warn } from "../checks.js";
+import { shared } from "../copies.js";
 import type { Middleware } from "../runner/middleware.js";
 import type { Definition } from "./task.js";
 import type { DeadHandler } from "./worker/dead.js";
 
 export type Hook = () => unknown;
+
+/** By the wrappers that must know when they become the function of a task, which they may refuse. */
+export const onDeclare = shared("onDeclare", () => new WeakMap<object, (task: string) => void>());
 
 export class Registry {
   readonly name: string | undefined;
@@ -34,6 +38,7 @@ export class Registry {
 
   add(task: Definition): void {
     if (this.tasks.has(task.name)) throw new TypeError(`the app already has a task named ${task.name}`);
+    onDeclare.get(task.handler)?.(task.name);
     if ([...this.workers].some(({ tasks }) => !tasks)) {
       warn(`the task ${task.name} is not served, because the worker has already started`);
     }

@@ -23,12 +23,12 @@ _OUTAGE_NOTE = "The database was unavailable, so the idempotent function did not
 MAY_SKIP = "_mortarmq_may_skip"
 """An attribute of an idempotent wrapper, which may return `None` whatever the annotation of its function says."""
 DECLARE_TASK = "_mortarmq_declare_task"
-"""An attribute of a wrapper: a function that `App.task` calls with the task's name, and that may refuse it."""
+"""An attribute of a wrapper: a function that `App.task` calls with the task's `Definition`, and that may refuse it."""
 
 is_in_idempotent_call: ContextVar[bool] = ContextVar("mortarmq_idempotent", default=False)
 
 
-class InheritedPoolError(RuntimeError):
+class SetupError(RuntimeError):
     """Stops the worker, because every message would fail alike."""
 
 

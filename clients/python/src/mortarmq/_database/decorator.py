@@ -2,13 +2,19 @@
 
 import functools
 import inspect
+import json
 from collections.abc import Awaitable, Callable, Coroutine, Mapping
-from typing import Any, Concatenate, NamedTuple, ParamSpec, Protocol, TypeVar, TypeVarTuple, overload
+from contextlib import suppress
+from typing import TYPE_CHECKING, Any, Concatenate, NamedTuple, ParamSpec, Protocol, TypeVar, TypeVarTuple, overload
 from uuid import UUID
 
-from .._consumer.handler import DECLARE_TASK, MAY_SKIP, check_callable
+from .._consumer.handler import DECLARE_TASK, MAY_SKIP, SetupError, check_callable
+from ..errors import Reject
 from ..message import Delivery, handled
 from . import key_text
+
+if TYPE_CHECKING:
+    from ..tasks._definition import Definition
 
 P = ParamSpec("P")
 R = TypeVar("R")
@@ -54,8 +60,28 @@ class Call(NamedTuple):
     record: tuple[str, str]
     """The row of `_mortarmq_handled` that stands for the call."""
     apply: Callable[[Any], Any]
-    keeps_result: bool
-    """A task returns the result of its function, and a handler returns `None`."""
+    task: "Definition | None" = None
+    """Is `None` for a handler, which has no result, and whose repeats may differ."""
+    digest: str = ""
+    """Identifies the arguments of a task."""
+
+    def outcome(self, result: object) -> tuple[str, str | None, str, str]:
+        """The parameters of `STORE_OUTCOME`."""
+        assert self.task is not None
+        text = None
+        # Such a result does not fail its job, so it must not undo the effect.
+        with suppress(TypeError):
+            text = json.dumps(self.task.codec.encode_result(result))
+        return self.digest, text, *self.record
+
+    def replay(self, row: tuple[str | None, str | None] | None) -> object:
+        """Returns the result of the call that has recorded the key, given the row from `READ_OUTCOME`."""
+        assert self.task is not None
+        digest, text = row or (None, None)
+        if digest not in (None, self.digest):
+            problem = f"the key {self.record[1]!r} has already taken effect with other arguments"
+            raise Reject(f"{self.task.name}: {problem}; use another key, or remove arguments that vary, such as times")
+        return None if text is None else self.task.codec.decode_result(json.loads(text))
 
 
 class IdempotentFunction:
@@ -65,7 +91,7 @@ class IdempotentFunction:
         self._function = function
         self._key = key
         self._scope = scope
-        self._task_name: str | None = None
+        self._task: Definition | None = None
         self._signature = _signature_of(function)
         others = [it for it in self._signature.parameters.values() if it.name != "db"]
         self._signature_without_db = self._signature.replace(parameters=others)
@@ -77,17 +103,19 @@ class IdempotentFunction:
             check_callable("key", key, others[0].name if self._has_db else "message")
 
     def bind(self, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> Call:
-        if self._task_name is None:
+        if self._task is None:
             return self._bind_message(*args, **kwargs)
 
         # A task is called with keywords, and `key` may name its parameters differently.
         bound = self._signature_without_db.bind(*args, **kwargs)
+        digest = self._task.digest(dict(zip(bound.signature.parameters, args, strict=False), **kwargs))
         bound.apply_defaults()
-        record = self._record(f"{self._task_name}/default", self._key(*bound.args, **bound.kwargs))
+        assert self._scope is not None
+        record = self._scope, key_text(self._key(*bound.args, **bound.kwargs))
 
         message = handled.get()
         job = message if isinstance(message, Delivery) else Delivery(b"{}")
-        return Call(job, record, functools.partial(self._apply, bound), keeps_result=True)
+        return Call(job, record, functools.partial(self._apply, bound), self._task, digest)
 
     def describe(self, wrapper: Callable[..., Any]) -> Callable[..., Any]:
         """Gives the wrapper the function's name, and its signature without `db`."""
@@ -101,18 +129,18 @@ class IdempotentFunction:
         if others or not hasattr(message, "topic"):
             raise TypeError("an idempotent function takes one message, unless `@app.task` is above it")
 
-        record = self._record(f"{message.topic}/{message.group}", self._key(message))
-        return Call(message, record, functools.partial(self._function, message), keeps_result=False)
-
-    def _record(self, default_scope: str, key: object) -> tuple[str, str]:
-        return default_scope if self._scope is None else self._scope, key_text(key)
+        # Only a message shows which scope its handler's keys have had.
+        if self._scope is None:
+            raise SetupError(_scope_problem(f"{message.topic}/{message.group}"))
+        return Call(message, (self._scope, key_text(self._key(message))), functools.partial(self._function, message))
 
     def _apply(self, bound: inspect.BoundArguments, db: object) -> Any:
         call = self._signature.bind_partial()
         call.arguments.update(bound.arguments, db=db)
         return self._function(*call.args, **call.kwargs)
 
-    def _declare_task(self, name: str) -> None:
+    def _declare_task(self, task: "Definition") -> None:
+        name = task.name
         parameters = self._signature_without_db.parameters.values()
         if not self._has_db or any(it.annotation in (Delivery, "Delivery") for it in parameters):
             rule = "an idempotent task takes its own arguments and a connection named `db`, but no message"
@@ -120,7 +148,13 @@ class IdempotentFunction:
 
         if all(it.kind is it.POSITIONAL_OR_KEYWORD for it in parameters):
             check_callable(f"{name}: key", self._key, *(it.name for it in parameters))
-        self._task_name = self._task_name or name
+        if self._scope is None:
+            raise TypeError(f"{name}: {_scope_problem(f'{name}/default')}")
+        self._task = self._task or task
+
+
+def _scope_problem(former: str) -> str:
+    return f'idempotent needs a scope that never changes; to keep any keys that are recorded, write `scope="{former}"`'
 
 
 def check_key(key: object) -> None:

@@ -5,6 +5,8 @@ CREATE TABLE IF NOT EXISTS _mortarmq_handled (
     scope TEXT NOT NULL,
     key TEXT NOT NULL,
     handled_at TEXT NOT NULL DEFAULT CURRENT_TIMESTAMP,
+    digest TEXT,
+    result TEXT,
     PRIMARY KEY (scope, key)
 ) WITHOUT ROWID
 """
@@ -18,6 +20,8 @@ DO $$ BEGIN
             scope text NOT NULL,
             key text NOT NULL,
             handled_at timestamptz NOT NULL DEFAULT now(),
+            digest text,
+            result text,
             PRIMARY KEY (scope, key)
         );
     END IF;
@@ -31,3 +35,19 @@ RECORD = "INSERT INTO _mortarmq_handled (scope, key) VALUES (%s, %s) ON CONFLICT
 MAKE_DURABLE_IN_POSTGRES = (
     "SELECT set_config('synchronous_commit', 'on', true) WHERE current_setting('synchronous_commit') = 'off'"
 )
+
+# Only tasks use these columns. A table that 0.5.0 has created lacks them.
+_ADD_COLUMNS = (
+    "ALTER TABLE _mortarmq_handled ADD COLUMN IF NOT EXISTS digest text, ADD COLUMN IF NOT EXISTS result text"
+)
+ADD_COLUMNS_IN_POSTGRES = f"""
+DO $$ BEGIN
+    IF NOT EXISTS (SELECT FROM pg_attribute WHERE attrelid = '_mortarmq_handled'::regclass AND attname = 'result') THEN
+        {_ADD_COLUMNS};
+    END IF;
+EXCEPTION WHEN insufficient_privilege THEN
+    RAISE 'an idempotent task needs two more columns; as the owner of the table, run: {_ADD_COLUMNS}';
+END $$
+"""
+READ_OUTCOME = "SELECT digest, result FROM _mortarmq_handled WHERE scope = %s AND key = %s"
+STORE_OUTCOME = "UPDATE _mortarmq_handled SET digest = %s, result = %s WHERE scope = %s AND key = %s"

@@ -11,7 +11,7 @@ from .._consumer.handler import DECLARE_TASK
 from .._durations import Duration, milliseconds, seconds
 from ..message import TOPIC_NAME
 from ._codec import Codec
-from ._key import derive_key
+from ._key import derive_key, with_sorted_sets
 from .middleware import provided_parameters
 
 GROUP = "default"
@@ -91,7 +91,7 @@ class Definition:
         self._check_options()
         self._check_key_options()
         if declare_task := getattr(function, DECLARE_TASK, None):
-            declare_task(self.name)
+            declare_task(self)
         self._check_function()
         self.provided = provided_parameters(function)
 
@@ -120,6 +120,12 @@ class Definition:
     def derived_key(self, payload: Mapping[str, object]) -> str | None:
         """The key of a job that is given none."""
         return derive_key(self.name, self.codec.without_defaults(payload)) if self.is_unique else None
+
+    def digest(self, arguments: Mapping[str, object]) -> str:
+        """Identifies the arguments of a call, in any process and under any name of the task."""
+        own = {name: it for name, it in arguments.items() if name not in self.provided}
+        payload = self.codec.without_defaults(self.codec.encode_arguments((), own))
+        return derive_key("", with_sorted_sets(own, payload))
 
     def headers(self, key: str | None) -> dict[str, str] | None:
         """The headers of a job with this key. They say whether it can be superseded, whatever is deployed later."""

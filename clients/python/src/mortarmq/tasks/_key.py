@@ -3,6 +3,8 @@
 import decimal
 import hashlib
 import json
+from collections.abc import Mapping
+from typing import Any
 
 _EXACT = decimal.Context(prec=decimal.MAX_PREC)
 
@@ -22,3 +24,15 @@ def canonical(value: object) -> str:
         # `or` turns -0.0 into 0.
         return format(decimal.Decimal(json.dumps(value or 0)).normalize(_EXACT), "e")
     return json.dumps(value, ensure_ascii=False)
+
+
+def with_sorted_sets(value: object, encoded: Any) -> object:
+    """Sorts the lists that were sets, whose order differs between processes."""
+    if isinstance(encoded, list) and isinstance(value, set | frozenset):
+        return sorted(encoded, key=repr)
+    if isinstance(encoded, list) and isinstance(value, list | tuple) and len(value) == len(encoded):
+        return list(map(with_sorted_sets, value, encoded))
+    if isinstance(encoded, dict):
+        members = value if isinstance(value, Mapping) else getattr(value, "__dict__", {})
+        return {name: with_sorted_sets(members.get(name), it) for name, it in encoded.items()}
+    return encoded

@@ -8,7 +8,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from contextvars import copy_context
 
-from ..._consumer.handler import OUTAGE_PAUSE, InheritedPoolError, is_outage
+from ..._consumer.handler import OUTAGE_PAUSE, SetupError, is_outage
 from ..._durations import milliseconds
 from ..._retry import encode_json
 from ...client import Client
@@ -123,7 +123,7 @@ class Outcomes:
             if is_outage(error):
                 execution.log.warning("cannot use the database, and will keep trying: %s", error)
                 return RELEASE
-            if isinstance(error, InheritedPoolError):
+            if isinstance(error, SetupError):
                 self._fail(error)
                 return RELEASE
             return _postpone(execution, error) if isinstance(error, Postpone) else _charge(execution, error)

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 
 from ..._retry import encode_json
 from ...errors import InvalidRequestError, LeaseLostError, MortarMQError, Reject
+from .._key import with_sorted_sets
 from ..job import Job
 from .base import Payload
 from .cancels import save_cancel, wait_for_cancel
@@ -131,18 +132,8 @@ def _encode(
     if inputs is None:
         return payloads, None
 
-    encoded = [_stable(call[0], task._input_of(payload)) for call, payload in zip(calls, payloads, strict=True)]
+    encoded = [
+        with_sorted_sets(call[0], task._input_of(payload)) for call, payload in zip(calls, payloads, strict=True)
+    ]
     text = json.dumps(encoded, sort_keys=True, separators=(",", ":"), ensure_ascii=False)
     return payloads, hashlib.sha256(text.encode(errors="replace")).hexdigest()[:32]
-
-
-def _stable(value: object, encoded: Any) -> object:
-    """Sorts the lists that were sets, whose order differs between processes."""
-    if isinstance(encoded, list) and isinstance(value, set | frozenset):
-        return sorted(encoded, key=repr)
-    if isinstance(encoded, list) and isinstance(value, list | tuple) and len(value) == len(encoded):
-        return list(map(_stable, value, encoded))
-    if isinstance(encoded, dict):
-        members = value if isinstance(value, Mapping) else getattr(value, "__dict__", {})
-        return {name: _stable(members.get(name), it) for name, it in encoded.items()}
-    return encoded
