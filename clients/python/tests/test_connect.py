@@ -88,6 +88,7 @@ def test_an_error_from_stale_state_is_retried(connect, stub):
         ({"urls": []}, "at least one node"),
         ({"token": "secret\nX: y"}, "not printable"),
         ({"token": "secret", "auth": ("a", "b")}, "not both"),
+        ({"urls": "https://127.0.0.1,http://127.0.0.1:1", "tls_ca": "ca.pem"}, "write https://127.0.0.1:1"),
         ({"urls": "https://127.0.0.1", "tls_ca": "missing.pem"}, "cannot read the CA certificate 'missing.pem'"),
         ({"timeout": 0}, "positive"),
     ],
@@ -96,3 +97,10 @@ def test_a_bad_option_is_rejected_without_showing_a_secret(options, cause):
     with pytest.raises(ValueError, match=cause) as caught:
         Client(**options)
     assert "secret" not in str(caught.value)
+
+
+def test_ca_of_the_environment_refuses_plain_http(monkeypatch, connect, broker):
+    monkeypatch.setenv("MORTARMQ_TLS_CA", "ca.pem")
+    with pytest.raises(ValueError, match="MORTARMQ_TLS_CA is set, but .* without encryption"):
+        connect(broker.url)
+    assert isinstance(connect(broker.url, tls_ca="").list_topics(), list)

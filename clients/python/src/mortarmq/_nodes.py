@@ -39,7 +39,11 @@ class Nodes:
         # The broker takes `X-Narad-Client` as proof that no web page sent the request.
         self.headers = {"X-Narad-Client": "mortarmq-python", "Content-Type": "application/json"}
         self.headers |= _authorization(token, auth)
-        self.tls_ca = tls_ca or os.environ.get("MORTARMQ_TLS_CA")
+        self.tls_ca = os.environ.get("MORTARMQ_TLS_CA") if tls_ca is None else tls_ca
+        if self.tls_ca and (plain := [url for url in self.urls if url.startswith("http:")]):
+            source = "MORTARMQ_TLS_CA" if tls_ca is None else "tls_ca"
+            problem = f"{source} is set, but {plain[0]} would send everything without encryption"
+            raise ValueError(f'{problem}; write https{plain[0].removeprefix("http")}, or pass `tls_ca=""`')
         self.tls = _tls_context(self.tls_ca, self.urls)
 
     def fail_over(self, failed: str) -> None:

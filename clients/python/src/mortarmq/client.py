@@ -54,7 +54,7 @@ class _BaseClient(Generic[H, E]):
             token: An access token. Defaults to `MORTARMQ_TOKEN`.
             auth: A user name and password, in place of a token.
             tls_ca: The file of the CA that issued the nodes' certificates, or an SSL context. Defaults to
-                `MORTARMQ_TLS_CA`, and then to the system's CAs.
+                `MORTARMQ_TLS_CA`, and then to the system's CAs. With a CA, an `http://` URL is refused.
             timeout: Seconds for which a request is retried. A node has a third of that time to respond.
             tracing: `mortarmq.otel.OpenTelemetry()` records spans for this client and its workers.
         """

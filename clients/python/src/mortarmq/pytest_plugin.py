@@ -21,7 +21,8 @@ def mortarmq_broker(monkeypatch: pytest.MonkeyPatch) -> Iterator[Broker]:
     """An empty broker, which every `App` uses. `MORTARMQ_URL` names it, so a new `Client()` connects to it too."""
     with Broker() as broker:
         monkeypatch.setenv("MORTARMQ_URL", broker.url)
-        monkeypatch.delenv("MORTARMQ_TOKEN", raising=False)
+        for variable in ("MORTARMQ_TOKEN", "MORTARMQ_TLS_CA"):
+            monkeypatch.delenv(variable, raising=False)
         yield broker
 
 

@@ -223,7 +223,7 @@ class Supervisor:
         log_start(pid, self._hello["urls"], self._arguments.concurrency, self._pool.tasks.values())
 
     def _connect(self, hello: Hello) -> Client:
-        client = Client(hello["urls"], token="", tls_ca=hello["tls_ca"], timeout=hello["timeout"])
+        client = Client(hello["urls"], token="", tls_ca=hello["tls_ca"] or "", timeout=hello["timeout"])
         client._nodes.headers = hello["headers"]
         client._nodes.has_connected = True
         self._resources.enter_context(client._nodes.outage.enabled())

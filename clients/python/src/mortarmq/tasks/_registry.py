@@ -95,7 +95,7 @@ class Registry:
 
     def _test_client(self, url: str, replaced: Client) -> Client:
         if url not in self._test_clients:
-            client = Client(url, token="", timeout=replaced._nodes.timeout, tracing=replaced._tracing)
+            client = Client(url, token="", tls_ca="", timeout=replaced._nodes.timeout, tracing=replaced._tracing)
             self._test_clients.setdefault(url, client)
         return self._test_clients[url]
 

@@ -112,7 +112,7 @@ class Reloader:
 
 def _configured_urls() -> list[str]:
     try:
-        return Nodes(None, token="", auth=None, tls_ca=None, timeout=1).urls
+        return Nodes(None, token="", auth=None, tls_ca="", timeout=1).urls
     except (ValueError, OSError) as error:
         raise UsageError(f"MORTARMQ_URL is not usable: {error}") from error
 
