@@ -58,7 +58,7 @@ def database():
 
 @pytest.fixture
 def resize(app):
-    @app.task(ordered=True, max_priority=2)
+    @app.task(max_priority=2)
     def resize(width: int) -> None: ...
 
     return resize

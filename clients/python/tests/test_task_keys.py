@@ -274,6 +274,7 @@ def test_long_chain_is_read_once(release, monkeypatch):
     ("options", "text"),
     [
         ({"unique": "value"}, "True or False"),
+        ({"ordered": True, "max_priority": 1}, "ordered cannot be combined with max_priority"),
         ({"debounce": 0}, "above 0"),
         ({"debounce": True}, "number of seconds"),
         ({"debounce": 1, "unique": False}, "unique=False"),

@@ -30,7 +30,7 @@ def start_and_stop(app):
 
 
 def test_enqueue_creates_the_topic_and_changes_none(mortarmq_client):
-    options = {"max_priority": 3, "ordered": True, "backoff": 0.5, "max_backoff": 9, "lease": 5, "max_leases": 2}
+    options = {"max_priority": 3, "backoff": 0.5, "max_backoff": 9, "lease": 5, "max_leases": 2}
     declare(mortarmq_client, rate_limit=10, rate_interval=60, max_attempts=7, **options)[1].enqueue()
     declare(mortarmq_client, rate_limit=20, cron="@daily")[1].enqueue()
 
@@ -40,7 +40,6 @@ def test_enqueue_creates_the_topic_and_changes_none(mortarmq_client):
         ("rate_limit", 10),
         ("rate_interval_ms", 60_000),
         ("max_attempts", 7),
-        ("order", "key"),
         ("retry_backoff_base_ms", 500),
         ("retry_backoff_max_ms", 9000),
         ("lease_ms", 5000),

@@ -52,7 +52,7 @@ test("values are encoded as by publish", async (t) => {
 test("a job commits with the transaction, and its topic exists", async (t) => {
   const table = "Out $1 box";
   const { db, rows } = await database(t, table);
-  const resize = new App(client).task("outbox-resize", { ordered: true, maxPriority: 2 }, () => {});
+  const resize = new App(client).task("outbox-resize", { maxPriority: 2 }, () => {});
   const options = { connection: db, table, key: "k", priority: 2, runAt: new Date(Date.now() + 3_600_000) };
 
   await resize.enqueue({ width: 1 }, options);

@@ -232,6 +232,7 @@ test("a long chain is read once", async (t) => {
 test("conflicting options", async () => {
   for (const [options, text] of [
     [{ unique: "value" }, /true or false/],
+    [{ ordered: true, maxPriority: 1 }, /ordered cannot be combined with maxPriority/],
     [{ debounceMs: 0 }, /at least 1/],
     [{ debounceMs: 1, unique: false }, /unique: false/],
     [{ debounceMs: 1, cron: "@daily" }, /cannot delay/],
