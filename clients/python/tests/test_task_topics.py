@@ -1,6 +1,7 @@
 """The topic, settings and schedule of a task, and the grants that they need."""
 
 import logging
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 
 import pytest
@@ -157,11 +158,51 @@ def test_least_grants_suffice_once_the_topic_exists(clients):
 
 def test_worker_reports_what_it_may_not_change(clients, caplog):
     clients["admin"].create_topic("mail", preset="jobs")
-    start_and_stop(declare(clients["consume"], rate_limit=5, cron="@daily")[0])
+    start_and_stop(declare(clients["consume"], backoff=5, cron="@daily")[0])
 
     settings, schedule = (it.message for it in caplog.records if it.levelname == "ERROR")
-    assert "runs without its settings (rate_limit is 0, not 5): to apply them" in settings
+    assert "runs without its settings (retry_backoff_base_ms is " in settings
     assert "its schedule differs" in schedule
+
+
+def assert_serves_only_other(serve, app, producer):
+    """`app` has the task `mail`, whose job comes first."""
+    app.task(lambda: None, name="other")
+    held = producer.publish("mail", {})
+    run = serve(app, concurrency=1)
+    for _ in range(3):
+        assert producer.job(producer.publish("other", {}), wait=30)["state_name"] == "done"
+    assert producer.job(held)["state_name"] == "pending"
+    return run, held
+
+
+def test_task_is_not_served_without_the_grant_for_its_limits(clients, serve, caplog):
+    for name in ("mail", "other"):
+        clients["admin"].create_topic(name, preset="jobs")
+    app, _ = declare(clients["consume"], backoff=5, max_leases=1)
+    with pytest.raises(ForbiddenError, match="cannot apply the limits of the task mail.*`create`"):
+        start_and_stop(app)
+
+    run, _ = assert_serves_only_other(serve, app, clients["admin"])
+    run.stop()
+    run.result()
+    assert "mail: is not served" in caplog.text
+    with pytest.raises(ForbiddenError, match="cannot apply the limits"):
+        app.drain()
+
+
+@pytest.mark.timeout(240)
+def test_task_is_not_served_while_its_schedule_keeps_its_limits_out(mortarmq_client, serve):
+    client = mortarmq_client
+    for name in ("mail", "other"):
+        client.create_topic(name, preset="jobs")
+    with ThreadPoolExecutor(50) as threads:
+        list(threads.map(lambda user: client.set_schedule("mail", f"user{user}", {}, cron="@yearly"), range(1000)))
+
+    _, held = assert_serves_only_other(serve, declare(client, cron="@yearly", max_leases=1)[0], client)
+    client.delete_schedule("mail", "user0")
+    assert client.job(held, wait=30)["state_name"] == "done"
+    assert client.get_group("mail")["settings"]["max_leases"] == 1
 
 
 def test_unique_needs_no_ownership(clients):

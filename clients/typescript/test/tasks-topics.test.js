@@ -5,7 +5,7 @@ import { test } from "node:test";
 import { App } from "mortarmq/tasks";
 import { Broker } from "mortarmq/testing";
 
-import { newName, polls, warnings, work } from "./support-tasks.js";
+import { newName, polls, warnings, work, newLogger } from "./support-tasks.js";
 import { client, until } from "./support.js";
 
 /** A release of an application that has one task. */
@@ -138,11 +138,19 @@ test("grants", async (t) => {
     const job = await task.enqueue(1);
 
     assert.deepEqual(await deploy(t, "mail", { rateLimit: 5 }, worker), []);
-    const { log, stop } = await work(t, release("mail", { rateLimit: 6, cron: "@daily" }, worker).app);
-    assert.match(log.join(), /runs without its settings \(rate_limit is 5, not 6\).*its schedule differs/);
+    const { log, stop } = await work(t, release("mail", { backoffMs: 6, cron: "@daily" }, worker).app);
+    assert.match(log.join(), /runs without its settings \(retry_backoff_base_ms is .*its schedule differs/);
     assert.equal(await job.result(), 1);
     await assert.rejects(new App(owner).job(job.id).result(), { name: "ForbiddenError" });
     await stop();
+
+    const limited = release("mail", { backoffMs: 6, rateLimit: 6 }, worker).app;
+    await assert.rejects(limited.run({ logger: newLogger() }), /cannot apply the limits of the task mail.*`create`/);
+    await owner.createTopic("other", { preset: "jobs" });
+    const partial = await servesOnlyOther(t, limited, web, "mail", "other");
+    assert.match(partial.log.join(), /mail: is not served/);
+    await partial.stop();
+    await assert.rejects(limited.drain({ logger: newLogger() }), /cannot apply the limits/);
 
     await owner.createTopic("index", { preset: "jobs" });
     for (const value of [1, 1]) await release("index", { unique: true }, web).task.enqueue(value);
@@ -150,6 +158,35 @@ test("grants", async (t) => {
   } finally {
     await broker.stop();
   }
+});
+
+/** `app` has the task `name`, whose job comes first. */
+async function servesOnlyOther(t, app, producer, name, other) {
+  app.task(other, () => {});
+  const held = await producer.publish(name, 1);
+  const worker = await work(t, app);
+  for (const value of [1, 2, 3]) {
+    const job = await producer.publish(other, value);
+    await until(async () => (await producer.job(job)).state_name === "done");
+  }
+  assert.equal((await producer.job(held)).state_name, "pending");
+  return { ...worker, held };
+}
+
+test("a task is not served while its schedule keeps its limits out", async (t) => {
+  const { name } = await client.createTopic(newName(), { preset: "jobs" });
+  const users = Array.from({ length: 1000 }, (_, user) => `user${user}`).values();
+  await Promise.all(
+    Array.from({ length: 50 }, async () => {
+      for (const user of users) await client.setSchedule(name, user, {}, { cron: "@yearly" });
+    }),
+  );
+
+  const { app } = release(name, { cron: "@yearly", maxLeases: 1 });
+  const { held } = await servesOnlyOther(t, app, client, name, newName());
+  await client.deleteSchedule(name, "user0");
+  await app.job(held.id).result();
+  assert.equal((await client.getGroup(name)).settings.max_leases, 1);
 });
 
 test("an invalid cron names its task", async (t) => {

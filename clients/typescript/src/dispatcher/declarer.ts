@@ -6,7 +6,7 @@
 import { randomUUID } from "node:crypto";
 
 import { Conditions } from "../consumer/conditions.js";
-import { InvalidRequestError, MortarMQError } from "../errors.js";
+import { ForbiddenError, InvalidRequestError, MortarMQError } from "../errors.js";
 import { workerHeaders, type Nodes } from "../nodes.js";
 import { outageLogOf } from "../outage.js";
 import { errorOfResponse, send, type Request } from "../request.js";
@@ -52,8 +52,11 @@ export interface DeclarerOptions {
 }
 
 export class Declarer {
-  /** The tasks whose `onDead` the broker may not know yet. It would never report their deaths, so they get no jobs. */
+  /** The tasks that get no jobs, because the broker may not know their limits, or their `onDead`. */
   readonly undeclared: Set<string>;
+  readonly #withLimits: Set<string>;
+  /** The tasks whose limits this worker may not apply. No later response says whether someone else has. */
+  readonly #forbidden = new Set<string>();
   readonly #nodes: Nodes;
   readonly #declaration: Declaration;
   readonly #options: DeclarerOptions;
@@ -73,7 +76,9 @@ export class Declarer {
     this.#nodes = nodes;
     this.#declaration = declaration;
     this.#options = options;
-    this.undeclared = new Set(declaration.tasks.filter((task) => task.on_dead).map(({ topic }) => topic));
+    this.#withLimits = new Set(declaration.tasks.filter(hasLimits).map(({ topic }) => topic));
+    const withOnDead = declaration.tasks.filter((task) => task.on_dead).map(({ topic }) => topic);
+    this.undeclared = new Set([...this.#withLimits, ...withOnDead]);
   }
 
   /** Declares until `stop`, and calls `onStarted` when jobs may be taken. Rejects if the broker refuses the start. */
@@ -128,15 +133,36 @@ export class Declarer {
     const invalid = this.#phase === "start" && errors.find(({ status }) => INVALID_STATUSES.includes(status));
     if (invalid) throw this.#errorOf(invalid);
     this.#logResponse(response);
+    this.#noteForbidden(response);
 
     const pending = errors.filter((refusal) => refusal.status === 404 || isTemporary(refusal));
-    for (const topic of sent) if (!pending.some((refusal) => refusal.topic === topic)) this.undeclared.delete(topic);
+    for (const topic of sent) {
+      const isRefused = (this.#withLimits.has(topic) ? errors : pending).some((refusal) => refusal.topic === topic);
+      if (!isRefused && !this.#forbidden.has(topic)) this.undeclared.delete(topic);
+    }
 
     for (const { topic, status } of errors) if (status === 404) this.#options.recreate(topic);
     if (pending.length > 0) this.#mustRepeat = true;
     else this.#phase = "run";
     this.#intervalMs = interval_ms;
     this.#updateStandby();
+  }
+
+  /** Fails the start if no task is left, and that of a drain, which would wait for such a task for ever. */
+  #noteForbidden({ notices = [] }: Response): void {
+    for (const { topic, text } of notices) {
+      if (!LACKS_LIMIT.test(text) || !this.#withLimits.has(topic) || this.#forbidden.has(topic)) continue;
+      this.#forbidden.add(topic);
+      this.undeclared.add(topic);
+
+      const { skip_schedules, tasks } = this.#declaration;
+      if (this.#phase === "start" && (skip_schedules || this.#forbidden.size === tasks.length)) {
+        const remedy = "Give the worker the grant `create`, or set them on the topic.";
+        throw new ForbiddenError(`cannot apply the limits of the task ${topic}`, { remedy });
+      }
+      const problem = "is not served, because its limits are not in force; once they are, restart the worker";
+      this.#options.log.error(`mortarmq ${topic}: ${problem}`);
+    }
   }
 
   #updateStandby(): void {
@@ -211,6 +237,22 @@ function mayPass(error: MortarMQError): boolean {
   return error.status !== 413 && isOutageOfRoute(error);
 }
 
+function hasLimits({ settings }: TaskDeclaration): boolean {
+  return Object.entries(settings).some(([name, value]) => LIMITS.includes(name) && value && value !== "none");
+}
+
+/** The settings without which a job could run too often, too early, or beside another. */
+const LIMITS = [
+  "order",
+  "max_attempts",
+  "max_leases",
+  "max_leases_per_key",
+  "key_interval_ms",
+  "rate_limit",
+  "rate_interval_ms",
+];
+/** The broker's notice for a worker that may not apply a limit. It has no code. */
+const LACKS_LIMIT = new RegExp(`^runs without its settings \\((.*; )?(${LIMITS.join("|")}) is `);
 const LEVELS = { info: "info", warning: "warn", error: "error" } as const;
 /** The statuses with which the broker refuses an option or a schedule for good. */
 const INVALID_STATUSES = [400, 409, 413, 422];

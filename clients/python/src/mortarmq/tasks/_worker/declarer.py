@@ -2,6 +2,7 @@
 
 import logging
 import math
+import re
 import secrets
 import threading
 from collections.abc import Mapping, Sequence
@@ -11,7 +12,7 @@ from typing import Any, Literal
 from ..._consumer import TRANSIENT, worker_headers
 from ..._retry import Request, error_of_item, is_temporary
 from ...client import Client
-from ...errors import InvalidRequestError, MortarMQError
+from ...errors import ForbiddenError, InvalidRequestError, MortarMQError
 from ...message import log
 from .._declaration import Declaration
 from .clock import monotonic
@@ -28,6 +29,18 @@ _STOP_TIMEOUT = 1.0
 _INVALID = (400, 409, 413, 422)
 _LEVELS = {"info": logging.INFO, "warning": logging.WARNING, "error": logging.ERROR}
 _RETRYING = "cannot declare the settings, and will keep trying"
+_LIMITS = (
+    "order",
+    "max_attempts",
+    "max_leases",
+    "max_leases_per_key",
+    "key_interval_ms",
+    "rate_limit",
+    "rate_interval_ms",
+)
+"""The settings without which a job could run too often, too early, or beside another."""
+_LACKS_LIMIT = re.compile(rf"runs without its settings \((.*; )?({'|'.join(_LIMITS)}) is ")
+"""The broker's notice for a worker that may not apply a limit. It has no code."""
 
 
 class Declarer:
@@ -37,6 +50,9 @@ class Declarer:
         self._client = client
         self._body: Declaration = declaration | {"worker": secrets.token_hex(16), "slots": dispatcher.slots}
         self._with_on_dead = {task["topic"] for task in declaration["tasks"] if task.get("on_dead")}
+        self._with_limits = {task["topic"] for task in declaration["tasks"] if _has_limits(task["settings"])}
+        self._forbidden: set[str] = set()
+        """The tasks whose limits this worker may not apply. No later response says whether someone else has."""
         self._dispatcher = dispatcher
         self._monitor = monitor
         self._phase: _Phase = "start"
@@ -58,7 +74,7 @@ class Declarer:
         """
         self._is_idle.clear()
         with self._monitor:
-            self._dispatcher.undeclared |= self._with_on_dead
+            self._dispatcher.undeclared |= self._with_on_dead | self._with_limits
         try:
             self._declare()
         except BaseException:
@@ -100,10 +116,12 @@ class Declarer:
             self._log(response.get("notices", ()), errors)
             for item in errors:
                 self._handle_error(item)
+            self._note_forbidden(response.get("notices", ()))
 
             pending = {item["topic"] for item in errors if item["status"] == 404 or is_temporary(item["status"])}
             with self._monitor:
-                self._dispatcher.undeclared &= pending
+                self._dispatcher.undeclared &= pending | (self._with_limits & {item["topic"] for item in errors})
+                self._dispatcher.undeclared |= self._forbidden
             if not pending:
                 self._phase = "run"
                 interval = response["interval_ms"] / 1000
@@ -136,6 +154,21 @@ class Declarer:
             with self._monitor:
                 self._dispatcher.configure(item["topic"])
                 self.repeat_soon(item["topic"])
+
+    def _note_forbidden(self, notices: Sequence[_Item]) -> None:
+        """Fails the start if no task is left, and that of a drain, which would wait for such a task for ever."""
+        found = {it["topic"] for it in notices if _LACKS_LIMIT.match(it["text"])} & self._with_limits - self._forbidden
+        self._forbidden |= found
+        must_fail = self._body.get("skip_schedules") or len(self._forbidden) == len(self._body["tasks"])
+        if found and self._phase == "start" and must_fail:
+            error = ForbiddenError(f"cannot apply the limits of the task {min(found)}")
+            error.remedy = "Give the worker the grant `create`, or set them on the topic."
+            raise error
+
+        for topic in sorted(found):
+            log.error(
+                "%s: is not served, because its limits are not in force; once they are, restart the worker", topic
+            )
 
     def _is_fatal(self, item: _Item) -> bool:
         return self._phase == "start" and item["status"] in _INVALID
@@ -171,6 +204,10 @@ class Declarer:
         request.outlasts_proxy = True
         request.expected_field = "interval_ms"
         return request
+
+
+def _has_limits(settings: Mapping[str, object]) -> bool:
+    return any(settings.get(name) not in (None, 0, "none") for name in _LIMITS)
 
 
 def _error_of(item: _Item) -> MortarMQError:
