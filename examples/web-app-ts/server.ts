@@ -37,19 +37,19 @@ async function route(request: IncomingMessage): Promise<Reply> {
   const id = /^\/jobs\/([\w-]+)$/.exec(request.url ?? "")?.[1];
   if (id === undefined) return [404, { error: "no such page" }];
   const job = app.job(id);
-  const { topic, state_name: state, attempts, last_error, result = null } = await job.status();
+  // The job's `last_error` can have secrets, so it is not for the caller.
+  const { topic, state_name: state, attempts, result = null } = await job.status();
   if (topic !== countWords.name) return [404, { error: "no such job" }];
 
-  // The lines after the first are the stack trace.
-  const error = last_error?.split("\n")[0] ?? null;
-  if (request.method === "GET") return [200, { state, attempts, error, words: result }];
+  if (request.method === "GET") return [200, { state, attempts, words: result }];
   if (request.method === "DELETE") return [200, { state: (await job.cancel()).state_name }];
   return [405, { error: "expected GET or DELETE" }];
 }
 
 function replyTo(error: unknown): Reply {
   if (error instanceof z.ZodError) return [400, { error: z.prettifyError(error) }];
-  if (error instanceof SyntaxError || error instanceof InvalidRequestError) return [400, { error: error.message }];
+  if (error instanceof SyntaxError) return [400, { error: "expected JSON" }];
+  if (error instanceof InvalidRequestError) return [400, { error: "the job's id or the Idempotency-Key is invalid" }];
   if (error instanceof NotFoundError) return [404, { error: "no such job" }];
   if (error instanceof JobConflictError)
     return [409, { error: "the job is running or has ended", state: error.job.state_name }];

@@ -31,10 +31,9 @@ def submit() -> ResponseReturnValue:
 
 @app.get("/jobs/<job_id>")
 def status(job_id: str) -> ResponseReturnValue:
+    # The job's `last_error` can have secrets, so it is not for the caller.
     job = find(job_id)
-    # The first line names the error, and the others are its stack trace.
-    error = job["last_error"] and job["last_error"].partition("\n")[0]
-    return {"state": job["state_name"], "attempts": job["attempts"], "error": error, "words": job.get("result")}
+    return {"state": job["state_name"], "attempts": job["attempts"], "words": job.get("result")}
 
 
 @app.delete("/jobs/<job_id>")
@@ -66,7 +65,8 @@ def report_error(error: Exception) -> ResponseReturnValue:
     if isinstance(error, NotFoundError):
         return {"error": "no such job"}, 404
     if isinstance(error, InvalidRequestError | ValueError):
-        return {"error": str(error)}, 400
+        app.logger.info("invalid request: %r", error)
+        return {"error": "the text, the job's id or the Idempotency-Key is invalid"}, 400
 
     app.logger.error("the broker failed: %s", error)
     return {"error": "try again, with the same Idempotency-Key"}, 503

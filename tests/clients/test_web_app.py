@@ -49,7 +49,7 @@ def test_submit_status_cancel(web):
     done = submit(web, {"Idempotency-Key": "a"}, text="to be or not to be")
     assert submit(web, {"Idempotency-Key": "a"}, text="to be or not to be") == done
     until(lambda: web.get(done).json["state"] == "done")
-    assert web.get(done).json == {"state": "done", "attempts": 1, "error": None, "words": 6}
+    assert web.get(done).json == {"state": "done", "attempts": 1, "words": 6}
     assert web.delete(done).status_code == 409
 
     later = submit(web, text="later", delay=3600)
@@ -58,7 +58,7 @@ def test_submit_status_cancel(web):
 
     failed = submit(web, text=" ")
     until(lambda: web.get(failed).json["state"] == "dead")
-    assert web.get(failed).json["error"] == "mortarmq.errors.Reject: the text is empty"
+    assert web.get(failed).json == {"state": "dead", "attempts": 1, "words": None}
     until(lambda: web.get("/totals").json["failed"])
     assert web.get("/totals").json == {"done": 1, "failed": 1, "words": 6}
 

@@ -29,7 +29,7 @@ test("the web application", async (t) => {
   const done = await submit({ text: "to be or not to be" }, { "idempotency-key": "a" });
   assert.equal(await submit({ text: "to be or not to be" }, { "idempotency-key": "a" }), done);
   await reaches(done, "done");
-  assert.deepEqual(await call("GET", done), { status: 200, state: "done", attempts: 1, error: null, words: 6 });
+  assert.deepEqual(await call("GET", done), { status: 200, state: "done", attempts: 1, words: 6 });
   assert.equal((await call("DELETE", done)).status, 409);
 
   const later = await submit({ text: "later", delayMs: 3_600_000 });
@@ -38,7 +38,7 @@ test("the web application", async (t) => {
 
   const failed = await submit({ text: " " });
   await reaches(failed, "dead");
-  assert.equal((await call("GET", failed)).error, "Reject: the text is empty");
+  assert.deepEqual(await call("GET", failed), { status: 200, state: "dead", attempts: 1, words: null });
 
   for (const body of [undefined, [], { text: 1 }, { text: "a", delayMs: "1h" }, { text: "a", dealy: 1 }]) {
     assert.equal((await call("POST", "/jobs", body)).status, 400, JSON.stringify(body));
