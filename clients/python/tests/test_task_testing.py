@@ -12,7 +12,7 @@ from unittest import mock
 
 import pytest
 
-from mortarmq import Client, HandlerTimeoutError
+from mortarmq import Client, ConflictError, HandlerTimeoutError
 from mortarmq.tasks import App, Postpone, Reject, Retry
 from mortarmq.testing import Broker
 
@@ -105,15 +105,15 @@ def test_app_keeps_the_test_broker_that_it_points_at(mortarmq_broker, elsewhere)
         assert App(Client([mortarmq_broker.url, f"http://{elsewhere}"])).client._nodes.urls == [newest.url]
 
 
-def test_knowledge_of_a_topic_does_not_outlive_its_broker(caplog, elsewhere):
+def test_knowledge_of_a_topic_does_not_outlive_its_broker(elsewhere):
     with closing(App(Client(f"http://{elsewhere}"))) as app:
         mail = app.task(lambda: None, name="mail")
         with Broker():
             mail.enqueue()
         with Broker():
             app.client.create_topic("mail", preset="simple")
-            mail.enqueue()
-    assert "has the preset simple" in caplog.text
+            with pytest.raises(ConflictError, match="has the preset simple"):
+                mail.enqueue()
 
 
 @pytest.mark.parametrize("error", [AssertionError(), Reject(), SystemExit()], ids=repr)

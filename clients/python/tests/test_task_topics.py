@@ -85,10 +85,18 @@ def test_cron_runs_the_task(app, serve):
     until(lambda: runs)
 
 
-def test_existing_topic_that_differs(mortarmq_client, caplog):
+def test_topic_of_another_preset_is_refused(mortarmq_client):
     mortarmq_client.create_topic("mail")
+    foreign = mortarmq_client.publish("mail", {})
+    app, mail = declare(mortarmq_client)
+    for use in (mail.enqueue, app.drain, lambda: start_and_stop(app)):
+        with pytest.raises(ConflictError, match="has the preset standard.*another name"):
+            use()
+    assert [it.id for it in mortarmq_client.peek("mail", partition=foreign.partition)] == [foreign.id]
+
+
+def test_existing_topic_that_differs(mortarmq_client):
     declare(mortarmq_client)[1].enqueue()
-    assert "has the preset standard, not jobs" in caplog.text
 
     app, mail = declare(mortarmq_client, max_priority=2)
     mail.enqueue()

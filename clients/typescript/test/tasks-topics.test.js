@@ -5,7 +5,7 @@ import { test } from "node:test";
 import { App } from "mortarmq/tasks";
 import { Broker } from "mortarmq/testing";
 
-import { newName, polls, warnings, work, newLogger } from "./support-tasks.js";
+import { newName, polls, work, newLogger } from "./support-tasks.js";
 import { client, until } from "./support.js";
 
 /** A release of an application that has one task. */
@@ -73,12 +73,12 @@ test("a schedule follows cron", async (t) => {
   assert.deepEqual(await client.schedules(name), []);
 });
 
-test("another preset warns", async (t) => {
+test("a topic of another preset is refused", async (t) => {
   const { name } = await client.createTopic(newName(), { preset: "simple" });
-  const texts = warnings(t);
-  await release(name).task.enqueue();
-  assert.match(texts.join(), /does not have the preset jobs/);
-  assert.match((await deploy(t, name)).join(), /does not have the preset jobs/);
+  const { app, task } = release(name);
+  for (const use of [task.enqueue, () => app.drain(), () => deploy(t, name)]) {
+    await assert.rejects(use(), { name: "ConflictError", message: /has the preset simple.*another name/ });
+  }
 });
 
 test("other priorities fail", async () => {

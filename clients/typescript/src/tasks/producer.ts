@@ -19,7 +19,7 @@ import { deriveKey } from "./key.js";
 import { headersOf, isUnique } from "./options.js";
 import { enclosure } from "./steps/enclosure.js";
 import type { Definition, EnqueueOptions, FollowUpOptions, OutboxEnqueueOptions } from "./task.js";
-import { asMessage, isTopicMissing, openTopic, presetWarning, priorityConflict } from "./topic.js";
+import { asMessage, isTopicMissing, openTopic, priorityConflict } from "./topic.js";
 
 /** A task, as the steps of another see it. */
 export interface Child {
@@ -217,14 +217,7 @@ export class Producer {
   #open(client: Client): Promise<Topic> {
     const opening = openTopic(client, this.#task);
     this.#topics.set(client, opening);
-
-    opening.then(
-      (topic) => {
-        const warning = presetWarning(topic);
-        if (warning) warn(`the task ${topic.name}: ${warning}`);
-      },
-      () => this.#topics.delete(client),
-    );
+    opening.catch(() => this.#topics.delete(client));
     return opening;
   }
 }

@@ -10,7 +10,12 @@ import type { Definition } from "./task.js";
 
 /** Returns the task's topic, and creates it if needed. It reads first, so that an existing one needs no `create` grant. */
 export async function openTopic(client: Client, task: Definition, log?: Log): Promise<Topic> {
-  return (await unlessMissing(client.getTopic(task.name))) ?? create(client, task, log);
+  const topic = (await unlessMissing(client.getTopic(task.name))) ?? (await create(client, task, log));
+  if (topic.preset === "jobs") return topic;
+
+  const problem = `the topic ${task.name} has the preset ${topic.preset}, so it belongs to no task`;
+  const remedy = "Give the task another name, or delete the topic. A task's topic has the preset jobs.";
+  throw new ConflictError(problem, { code: "TOPIC_EXISTS_MISMATCH", remedy });
 }
 
 async function create(client: Client, task: Definition, log: Log | undefined): Promise<Topic> {
@@ -22,11 +27,6 @@ async function create(client: Client, task: Definition, log: Log | undefined): P
     if (isNameTaken(error)) return client.getTopic(task.name);
     throw explainCreation(error, task);
   }
-}
-
-export function presetWarning({ preset }: Topic): string | undefined {
-  if (preset === "jobs") return undefined;
-  return `its topic does not have the preset jobs, so its order and retries default to those of ${preset}`;
 }
 
 export function priorityConflict({ name, max_priority = 0 }: Topic, wanted: number): ConflictError {

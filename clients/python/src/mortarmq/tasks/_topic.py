@@ -8,7 +8,7 @@ from .. import _operations as operations
 from .. import views
 from .._operations import Operation
 from .._operations.settings import check_existing
-from ..errors import ForbiddenError, InvalidRequestError, NotFoundError
+from ..errors import ConflictError, ForbiddenError, InvalidRequestError, NotFoundError
 from ..message import log
 from ._definition import GROUP, Definition
 
@@ -24,16 +24,13 @@ def ensure_topic(task: Definition, priority: int = 0) -> Operation[views.Topic]:
     except NotFoundError:
         topic = yield from _create(task)
 
+    if (preset := topic["preset"]) != _PRESET:
+        error = ConflictError(f"the topic {task.name} has the preset {preset}, so it belongs to no task")
+        error.code = "TOPIC_EXISTS_MISMATCH"
+        error.remedy = f"Give the task another name, or delete the topic. A task's topic has the preset {_PRESET}."
+        raise error
     if priority > (highest := topic.get("max_priority", 0)):
         _check_priorities(task, topic)
-    if (preset := topic["preset"]) != _PRESET and task.topic_max_priority is None:
-        log.warning(
-            "%s: the topic has the preset %s, not %s, so its order, retries and retention may differ; "
-            "if it belongs to something else, give the task another name",
-            task.name,
-            preset,
-            _PRESET,
-        )
 
     task.topic_max_priority = highest
     return topic

@@ -8,7 +8,7 @@ import { MortarMQError } from "../../errors.js";
 import { isTransient } from "../../request.js";
 import { GROUP, isUnique } from "../options.js";
 import type { Definition } from "../task.js";
-import { isTopicMissing, openTopic, presetWarning, priorityConflict, unlessMissing } from "../topic.js";
+import { isTopicMissing, openTopic, priorityConflict, unlessMissing } from "../topic.js";
 
 export class Topics {
   readonly #client: Client;
@@ -54,8 +54,6 @@ export class Topics {
   async #open(task: Definition): Promise<void> {
     if (this.#stopping.aborted) return;
     const topic = await openTopic(this.#client, task, this.#log);
-    const warning = presetWarning(topic);
-    if (warning) this.#log.warn(`mortarmq ${task.name}: ${warning}`);
 
     if (!isUnique(task.options)) await this.#warnOfKeepLatest(task);
     const { maxPriority } = task.options;
