@@ -20,7 +20,7 @@ def log_changes(caplog):
 
 def declare(client, **options):
     """One release of a program with the task `mail`."""
-    app = App(client)
+    app = App(client, name=None)
     return app, app.task(lambda to="all": to, name="mail", **options)
 
 
@@ -161,7 +161,7 @@ def test_least_grants_suffice_once_the_topic_exists(clients):
     worker.drain()
     assert job.result() == "ada"
     with pytest.raises(ForbiddenError, match="may not read its result"):
-        App(clients["create"]).job(job.id).result()
+        App(clients["create"], name=None).job(job.id).result()
 
 
 def test_worker_reports_what_it_may_not_change(clients, caplog):
@@ -223,3 +223,21 @@ def test_unique_needs_no_ownership(clients):
 def test_invalid_cron_names_its_task(mortarmq_client):
     with pytest.raises(InvalidRequestError, match="the task mail: invalid cron expression"):
         start_and_stop(declare(mortarmq_client, cron="61 * * * *")[0])
+
+
+@pytest.mark.parametrize("options", [{"urls": "http://broker.invalid"}, {"token": "t"}, {"auth": ("ada", "secret")}])
+def test_app_needs_a_name_for_a_shared_broker(options):
+    client = Client(**{"urls": "http://localhost:1"} | options)
+    app = App(client)
+    mail = app.task(lambda: 1, name="mail")
+    assert mail() == 1
+    for use in (mail.enqueue, mail.enqueue, app.drain, TaskWorker(app).run):
+        with pytest.raises(RuntimeError, match=r"`App\(name=None\)` to keep.*leaves waiting jobs behind"):
+            use()
+
+    assert App(client, name=None).client is App(client, name="shop").client is client
+
+
+def test_app_needs_no_name_for_a_local_broker():
+    client = Client("http://localhost:1,http://127.0.0.2:1,http://[::1]:1", token="")
+    assert App(client).client is client

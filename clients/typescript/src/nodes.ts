@@ -36,6 +36,8 @@ export class Nodes {
   readonly urls: readonly string[];
   readonly headers: Record<string, string>;
   readonly timeoutMs: number;
+  /** Whether the broker is on this host and needs no credentials, as that of one developer. */
+  readonly isPrivate: boolean;
   current: string;
   /** If it is set, every request fails with this text before it is sent. */
   refusal?: string;
@@ -63,6 +65,7 @@ export class Nodes {
       "content-type": "application/json",
       ...authorization(options),
     };
+    this.isPrivate = !this.headers.authorization && this.urls.every((url) => THIS_HOST.test(new URL(url).hostname));
   }
 
   get tracing(): Tracing | undefined {
@@ -79,6 +82,8 @@ export class Nodes {
     if (this.current === failed) this.current = this.urls[(this.urls.indexOf(failed) + 1) % this.urls.length] ?? failed;
   }
 }
+
+const THIS_HOST = /^((.+\.)?localhost|127\.[\d.]+|0\.0\.0\.0|\[::1?\])$/;
 
 export const DEFAULT_URL = "http://127.0.0.1:7191";
 

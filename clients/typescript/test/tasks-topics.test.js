@@ -2,6 +2,7 @@ import assert from "node:assert/strict";
 import { createHash } from "node:crypto";
 import { test } from "node:test";
 
+import { Client } from "mortarmq";
 import { App } from "mortarmq/tasks";
 import { Broker } from "mortarmq/testing";
 
@@ -10,7 +11,7 @@ import { client, until } from "./support.js";
 
 /** A release of an application that has one task. */
 function release(name, options = {}, own = client) {
-  const app = new App(own);
+  const app = new App(own, { name: null });
   return { app, task: app.task(name, options, (input) => input) };
 }
 
@@ -141,7 +142,7 @@ test("grants", async (t) => {
     const { log, stop } = await work(t, release("mail", { backoffMs: 6, cron: "@daily" }, worker).app);
     assert.match(log.join(), /runs without its settings \(retry_backoff_base_ms is .*its schedule differs/);
     assert.equal(await job.result(), 1);
-    await assert.rejects(new App(owner).job(job.id).result(), { name: "ForbiddenError" });
+    await assert.rejects(new App(owner, { name: null }).job(job.id).result(), { name: "ForbiddenError" });
     await stop();
 
     const limited = release("mail", { backoffMs: 6, rateLimit: 6 }, worker).app;
@@ -192,4 +193,25 @@ test("a task is not served while its schedule keeps its limits out", async (t) =
 test("an invalid cron names its task", async (t) => {
   const name = newName();
   await assert.rejects(deploy(t, name, { cron: "61 * * * *" }), new RegExp(`declare the task ${name}: invalid cron`));
+});
+
+test("an app needs a name for a shared broker", async () => {
+  for (const options of [
+    { urls: "http://broker.invalid" },
+    { token: "t" },
+    { auth: { username: "a", password: "b" } },
+  ]) {
+    const own = new Client({ urls: "http://localhost:1", ...options });
+    const app = new App(own);
+    const mail = app.task("mail", () => 1);
+    assert.equal(await mail(), 1);
+    for (const use of [mail.enqueue, mail.enqueue, () => app.drain(), () => app.run()]) {
+      await assert.rejects(use(), /name: null }\)` to keep.*leaves waiting jobs behind/);
+    }
+    for (const name of [null, "shop"]) assert.equal(new App(own, { name }).client, own);
+  }
+
+  const local = new Client({ urls: "http://localhost:1,http://127.0.0.2:1,http://[::1]:1", token: "" });
+  assert.equal(new App(local).client, local);
+  assert.equal(new App({ name: null }).task("mail", () => 1).name, "mail");
 });

@@ -1,10 +1,12 @@
 """The addresses of the nodes, and the settings of the connections to them."""
 
+import ipaddress
 import os
 import re
 import ssl
 from base64 import b64encode
 from collections.abc import Sequence
+from urllib.parse import urlsplit
 
 from ._http import parse_url
 from ._outage import OutageLog
@@ -46,10 +48,23 @@ class Nodes:
             raise ValueError(f'{problem}; write https{plain[0].removeprefix("http")}, or pass `tls_ca=""`')
         self.tls = _tls_context(self.tls_ca, self.urls)
 
+    def is_private(self) -> bool:
+        """Whether the broker is on this host and needs no credentials, as that of one developer."""
+        hosts = (urlsplit(url).hostname or "" for url in self.urls)
+        return "Authorization" not in self.headers and all(map(_is_this_host, hosts))
+
     def fail_over(self, failed: str) -> None:
         """Moves to the next node, unless a concurrent request has done so."""
         if self.current == failed:
             self.current = self.urls[(self.urls.index(failed) + 1) % len(self.urls)]
+
+
+def _is_this_host(host: str) -> bool:
+    try:
+        address = ipaddress.ip_address(host)
+    except ValueError:
+        return host.rpartition(".")[2] == "localhost"
+    return address.is_loopback or address.is_unspecified
 
 
 def _base_url(text: str) -> str:

@@ -9,7 +9,7 @@ import { Client, nodesOf } from "./index.js";
 export function redirected(client: Client): Client {
   const brokers = listedBrokers();
   const newest = brokers.at(-1);
-  if (newest === undefined) return needsTestBroker() ? refusing(client) : client;
+  if (newest === undefined) return needsTestBroker() ? refusing(client, NEEDS_TEST_BROKER) : client;
 
   const { urls, timeoutMs, tracing } = nodesOf(client);
   if (urls.every((url) => brokers.includes(url))) return client;
@@ -20,12 +20,13 @@ export function redirected(client: Client): Client {
   return substitute;
 }
 
-/** Only a request fails, because a test can call a task directly without any broker. */
-function refusing(client: Client): Client {
-  const substitute = refusers.get(client) ?? new Client({ urls: nodesOf(client).urls, token: "" });
-  nodesOf(substitute).refusal =
-    "a test is running without a test broker, so this app would use its real one; start one first, with " +
-    `\`await Broker.start()\` from mortarmq/testing. To use the real broker, set ${OPT_OUT}=1`;
+/** A client whose requests fail with the reason. Nothing else may, because a task can be called without any broker. */
+export function refusing(client: Client, reason: string): Client {
+  const known = refusers.get(client);
+  if (known && nodesOf(known).refusal === reason) return known;
+
+  const substitute = new Client({ urls: nodesOf(client).urls, token: "" });
+  nodesOf(substitute).refusal = reason;
   refusers.set(client, substitute);
   return substitute;
 }
@@ -76,3 +77,6 @@ export const withoutRedirect = shared("testBrokersWithoutRedirect", () => new Se
 /** `node --test`, Jest and Vitest set these in the processes that run tests. */
 const RUNNER_VARIABLES = ["NODE_TEST_CONTEXT", "JEST_WORKER_ID", "VITEST_WORKER_ID"];
 const OPT_OUT = "MORTARMQ_TEST_REAL_BROKER";
+const NEEDS_TEST_BROKER =
+  "a test is running without a test broker, so this app would use its real one; start one first, with " +
+  `\`await Broker.start()\` from mortarmq/testing. To use the real broker, set ${OPT_OUT}=1`;

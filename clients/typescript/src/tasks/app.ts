@@ -1,9 +1,9 @@
 /** The tasks of an application, with the client that they use. */
 
 import { checkNames, checkNoOptions, isObject } from "../checks.js";
-import { Client } from "../client/index.js";
+import { Client, nodesOf } from "../client/index.js";
 import { idOf } from "../client/jobs.js";
-import { redirected } from "../client/redirect.js";
+import { redirected, refusing } from "../client/redirect.js";
 import { PARENT, type SupervisedOptions } from "../command/protocol.js";
 import { checkLogger, type Logger } from "../dispatcher/log.js";
 import { CLIENT_OPTIONS, type ClientOptions } from "../nodes.js";
@@ -19,8 +19,11 @@ import { drain, type DrainOptions } from "./worker/drain.js";
 import { TaskWorker, type RunOptions } from "./worker/index.js";
 
 export interface AppOptions {
-  /** Keeps its tasks apart from those of other apps: in the app `billing`, the task `charge` is `billing.charge`. */
-  name?: string;
+  /**
+   * Keeps its tasks apart from those of other apps: in the app `billing`, the task `charge` is `billing.charge`.
+   * For a broker on another host or with credentials it is required. `null` shares the plain names of topics.
+   */
+  name?: string | null;
   /** The default of `run` and `drain`, which `mortarmq-worker` uses too; `console` by default. */
   logger?: Logger;
 }
@@ -33,6 +36,7 @@ export class App<Provided = object> {
   #client: Client;
   readonly #logger: Logger | undefined;
   readonly #registry: Registry;
+  readonly #isLocalOnly: boolean;
 
   /** Takes a client, or the argument for a new one. By default it uses `MORTARMQ_URL`, or the local node. */
   constructor(client: Client | (ClientOptions & AppOptions) | string | string[] = {}, options: AppOptions = {}) {
@@ -53,7 +57,8 @@ export class App<Provided = object> {
 
     this.#client = client instanceof Client ? client : new Client(client);
     this.#logger = options.logger;
-    this.#registry = new Registry(options.name);
+    this.#registry = new Registry(options.name ?? undefined);
+    this.#isLocalOnly = options.name === undefined;
   }
 
   get name(): string | undefined {
@@ -62,7 +67,9 @@ export class App<Provided = object> {
 
   /** While a `Broker` of `mortarmq/testing` runs, this is a client of that broker. In a test without one, it fails. */
   get client(): Client {
-    return redirected(this.#client);
+    const client = redirected(this.#client);
+    const nodes = nodesOf(client);
+    return this.#isLocalOnly && !nodes.isPrivate && !nodes.refusal ? refusing(client, NEEDS_NAME) : client;
   }
 
   set client(client: Client) {
@@ -195,5 +202,9 @@ export class App<Provided = object> {
 }
 
 const APP_OPTIONS = ["name", "logger"] as const;
+const NEEDS_NAME =
+  "an app without a name would run the jobs of other programs on a broker that has credentials or is on another " +
+  'host; write `new App({ name: null })` to keep its topics, or `new App({ name: "shop" })` for topics of its own, ' +
+  "which leaves waiting jobs behind";
 
 shareClasses({ App });

@@ -16,10 +16,15 @@ from .middleware import Middleware
 
 _VARIABLES = ("MORTARMQ_URL", "MORTARMQ_TOKEN", "MORTARMQ_TLS_CA")
 _registries: WeakValueDictionary[object, "Registry"] = WeakValueDictionary()
+_NEEDS_NAME = (
+    "an app without a name would run the jobs of other programs on a broker that has credentials or is on another "
+    'host; write `App(name=None)` to keep its topics, or `App(name="shop")` for topics of its own, which leaves '
+    "waiting jobs behind"
+)
 
 
 class Registry:
-    def __init__(self, client: Client | None, name: str | None) -> None:
+    def __init__(self, client: Client | None, name: str | None, *, is_local_only: bool) -> None:
         self.name = name
         self.backend = ""
         """The alias in Django's `TASKS`, if this is the app of a backend."""
@@ -27,6 +32,7 @@ class Registry:
         """The app's name in the broker. A backend of Django has one that does not prefix its tasks."""
         self.check_worker: Callable[[], Operation[None]] | None = None
         """Can refuse a worker before it changes anything."""
+        self._is_local_only = is_local_only
         self.definitions: dict[str, Definition] = {}
         self.middleware: list[Middleware] = []
         """The outermost is first."""
@@ -65,6 +71,8 @@ class Registry:
             client = self._test_client(test_urls[-1], client)
 
         if client is not self._last_used:
+            if self._is_local_only and not client._nodes.is_private():
+                raise RuntimeError(_NEEDS_NAME)
             self._switch_to(client)
         return client
 

@@ -24,6 +24,7 @@ Hook = TypeVar("Hook", bound=Callable[[], object])
 
 _NAME = re.compile(r"[A-Za-z0-9_-]+(\.[A-Za-z0-9_-]+)*")
 _NAME_LENGTH_MAX = 64
+_OMITTED: Any = object()
 
 
 class _Decorator(Protocol):
@@ -42,15 +43,16 @@ class App:
             is replaced whenever its environment variables change. While a `mortarmq.testing.Broker` runs, the app
             uses that instead. Inside a test without one, it sends no request.
         name: Prefixes the names of its tasks, as in `billing.charge`, so that apps can share a cluster. It also lets
-            the broker delete the schedule of a task that has left the code.
+            the broker delete the schedule of a task that has left the code. For a broker on another host or with
+            credentials it is required. `None` shares the plain names of topics with other programs.
     """
 
-    def __init__(self, client: Client | None = None, *, name: str | None = None) -> None:
+    def __init__(self, client: Client | None = None, *, name: str | None = _OMITTED) -> None:
         if not isinstance(client, Client | None):
             raise TypeError(f"App takes a Client, also for asyncio, not {type(client).__name__}: App(Client(url))")
-        if name is not None:
+        if name is not None and name is not _OMITTED:
             _check_name(name)
-        self._registry = Registry(client, name)
+        self._registry = Registry(client, None if name is _OMITTED else name, is_local_only=name is _OMITTED)
 
     @property
     def name(self) -> str | None:
