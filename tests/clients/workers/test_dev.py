@@ -158,6 +158,15 @@ def test_two_workers_share_a_broker_and_the_other_one_starts_it_again(site):
     assert_serves(site)
 
 
+@pytest.mark.parametrize("other_language", SUFFIXES)
+def test_broker_of_another_directory_is_refused(site, network, tmp_path, other_language):
+    site.start("--dev")
+    with closing(Site(other_language, tmp_path / "other", network, "", prefix=network.prefix)) as other:
+        assert_fails(other.launch("--dev"), 1, "another directory")
+        assert not (other.directory / ".mortarmq").exists()
+    assert_serves(site)
+
+
 def test_another_address_is_refused(site):
     assert_fails(site.launch("--dev", MORTARMQ_URL=OTHER_URL), 2, f"MORTARMQ_URL names {OTHER_URL}")
     assert not (site.directory / ".mortarmq").exists()

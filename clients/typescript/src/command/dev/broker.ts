@@ -1,5 +1,6 @@
 /** The broker of `--dev`. */
 
+import { createHash } from "node:crypto";
 import { mkdirSync, writeFileSync } from "node:fs";
 import { connect } from "node:net";
 import { join, resolve } from "node:path";
@@ -39,6 +40,11 @@ export class LocalBroker {
     }
     if (this.isUp) return false;
 
+    const zone = await readZone();
+    if (/^dev-[0-9a-f]{16}$/.test(zone) && zone !== ownZone()) {
+      const problem = `the broker at ${DEFAULT_URL} belongs to \`--dev\` in another directory, whose jobs could run here`;
+      throw new WorkerError(`${problem}; stop that worker, or run \`mortarmq serve\` to share a broker`);
+    }
     this.#say(`${DEFAULT_URL} is in use, so no broker is started; its console is normally at ${CONSOLE}`);
     this.isUp = this.#hasBorrowed = true;
     this.#failingSince = undefined;
@@ -54,7 +60,12 @@ export class LocalBroker {
 
   async #tryStart(): Promise<boolean> {
     const data = resolve(DIRECTORY, "data");
-    const flags = [`--data-dir=${data}`, "--disk-reserve-bytes=0", `--listen-http=${ADDRESS.host}`];
+    const flags = [
+      `--data-dir=${data}`,
+      "--disk-reserve-bytes=0",
+      `--listen-http=${ADDRESS.host}`,
+      `--zone=${ownZone()}`,
+    ];
     try {
       const binary = findBinary();
       mkdirSync(DIRECTORY, { recursive: true });
@@ -85,6 +96,21 @@ function isListening(): Promise<boolean> {
     };
     probe.on("connect", finish(true)).on("error", finish(false)).on("timeout", finish(false));
   });
+}
+
+/** Names the working directory, as in Python. A single node shows its zone, but has no use for it. */
+function ownZone(): string {
+  return `dev-${createHash("sha256").update(process.cwd()).digest("hex").slice(0, 16)}`;
+}
+
+/** Is empty if the broker has none or needs credentials, or if another program listens. */
+async function readZone(): Promise<string> {
+  try {
+    const response = await fetch(`${DEFAULT_URL}/v1/broker`, { signal: AbortSignal.timeout(CONFLICT_TIMEOUT_MS) });
+    return ((await response.json()) as { zone?: string }).zone ?? "";
+  } catch {
+    return "";
+  }
 }
 
 const ADDRESS = new URL(DEFAULT_URL);

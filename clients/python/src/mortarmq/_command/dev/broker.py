@@ -1,9 +1,14 @@
 """The broker of `worker --dev`."""
 
+import hashlib
+import http.client
+import json
+import os
 import re
 import socket
 import time
 from collections.abc import Callable
+from contextlib import closing
 from pathlib import Path
 
 from ..._broker import BrokerProcess, StartError, find_binary
@@ -14,6 +19,7 @@ _CONSOLE = "http://127.0.0.1:7190/"
 _DIRECTORY = Path(".mortarmq")
 _FLAG_ADVICE = re.compile(r", or choose another with --[\w-]+")
 _REMEDY = ", or run `mortarmq serve` with other settings first"
+_ZONE = re.compile(r"dev-[0-9a-f]{16}")
 _CONFLICT_TIMEOUT = 5.0
 """How long a broker that is starting or stopping may hold the ports or the data without listening."""
 
@@ -52,6 +58,9 @@ class LocalBroker:
         if self.is_up:
             return False
 
+        if _ZONE.fullmatch(zone := _read_zone()) and zone != _own_zone():
+            problem = f"the broker at {DEFAULT_URL} belongs to `--dev` in another directory, whose jobs could run here"
+            raise BrokerError(f"{problem}; stop that worker, or run `mortarmq serve` to share a broker")
         self._say(f"{DEFAULT_URL} is in use, so no broker is started; its console is normally at {_CONSOLE}")
         self.is_up = self._has_borrowed = True
         self._failing_since = None
@@ -67,6 +76,7 @@ class LocalBroker:
     def _try_start(self) -> bool:
         data = _DIRECTORY.absolute() / "data"
         flags = [f"--data-dir={data}", "--disk-reserve-bytes=0", f"--listen-http={_HOST}:{_PORT}"]
+        flags.append(f"--zone={_own_zone()}")
         try:
             binary = find_binary()
             _DIRECTORY.mkdir(exist_ok=True)
@@ -90,3 +100,18 @@ def _is_listening() -> bool:
     with socket.socket() as probe:
         probe.settimeout(1)
         return probe.connect_ex((_HOST, int(_PORT))) == 0
+
+
+def _own_zone() -> str:
+    """Names the working directory, as in TypeScript. A single node shows its zone, but has no use for it."""
+    return "dev-" + hashlib.sha256(os.fsencode(Path.cwd())).hexdigest()[:16]
+
+
+def _read_zone() -> str:
+    """Is empty if the broker has none or needs credentials, or if another program listens."""
+    try:
+        with closing(http.client.HTTPConnection(_HOST, int(_PORT), timeout=_CONFLICT_TIMEOUT)) as connection:
+            connection.request("GET", "/v1/broker")
+            return str(json.load(connection.getresponse())["zone"])
+    except (OSError, http.client.HTTPException, ValueError, KeyError, TypeError):
+        return ""
