@@ -2,6 +2,7 @@
 
 import time
 from contextlib import suppress
+from datetime import timedelta
 
 import pytest
 
@@ -30,9 +31,9 @@ def test_postpone_costs_no_attempt(client, topic, drain):
 
 
 def test_longest_postponement(client, topic, start):
-    longest = 100 * 365 * 86_400
+    longest = timedelta(days=100 * 365)
     with pytest.raises(ValueError, match="delay must be"):
-        Postpone(longest + 1)
+        Postpone(longest + timedelta(seconds=1))
 
     client.publish(topic, 1)
     start(topic, lambda message: message.postpone(longest))
