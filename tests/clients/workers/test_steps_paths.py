@@ -138,6 +138,14 @@ def test_the_winner_of_a_race_stays(steps):
         assert sorted(steps.steps_run(job)) == ["fast", "linger", "slow"]
 
 
+def test_a_step_that_has_won_in_a_retry_against_a_failed_one_stays_the_winner(steps):
+    steps.serve()
+    flaky = run("flaky", op("work", ms=50), op("fail_once", mark="failed"))
+    race = op("race", script=[flaky, run("slow", op("work", ms=600), value="slow")], keep=True)
+    job = steps.enqueue(race, run("linger", op("work", ms=200)), pause())
+    assert resume(steps, job)[0] == "slow"
+
+
 @pytest.mark.parametrize("keep", [False, True])
 def test_a_step_that_lost_against_a_timer_loses_again(steps, style, keep):
     steps.serve()

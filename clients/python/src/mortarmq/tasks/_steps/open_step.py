@@ -169,6 +169,10 @@ class OpenStep:
         position: Position | None = saved.get("order")
         after = position["after"] if position else []
         earlier = {it for it in after if not self._has_no_result(await self.read(it))}
+        if position and len(earlier) < len(set(after)):
+            # The others run again, and end after this step. A later run must not let each wait for the other.
+            position["after"] = [it for it in after if it in earlier]
+            self.steps.put(self.record_name, saved)
         await self.steps.order.replay(self, position, earlier)
         await self.steps.order.take_turn(self)
 
