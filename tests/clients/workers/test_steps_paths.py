@@ -109,7 +109,8 @@ def test_a_suspension_by_a_sibling_does_not_repeat_a_failed_step(steps):
 
 def test_a_stop_does_not_repeat_a_step_whose_error_was_kept_for_a_resume(steps):
     worker = steps.serve(grace_s=1)
-    job = steps.enqueue(op("together", script=[op("try", script=[CARD]), seq(op("work", ms=200), sleep("nap", 1000))]), hold())
+    nap = seq(op("work", ms=200), sleep("nap", 1000))
+    job = steps.enqueue(op("together", script=[op("try", script=[CARD]), nap]), hold())
     steps.wait_until_held(job)
     assert worker.stop() == 0
 
