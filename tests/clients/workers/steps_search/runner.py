@@ -34,7 +34,7 @@ _GRACE_USED = 0.8
 _IDLE_MAX_S = 30
 """Jobs that leave no record for this long will never end."""
 _REFUSALS = (503, 0, LOSE_RESPONSE)
-_REPLACED = re.compile(r"(?:worker|process) (\d+) .*is replaced")
+_REPLACED = re.compile(r"(?:worker|process) (\d+)(?: .*is replaced|: released its jobs)")
 _CLOCK_ERROR_S = 0.005
 _TAG = re.compile(rb"case-(\d+)-")
 _PORTS_LOCK = threading.Lock()
