@@ -58,7 +58,7 @@ def test_a_topic_shows_its_groups_consumers_and_children(page, node):
     expect(page.get_by_role("row", name="audit 1 h 5")).to_be_visible()
     page.get_by_role("link", name="default").click()
     expect(page.get_by_role("row", name="0 2 0:4")).to_be_visible()
-    command = [os.environ["MORTARMQ_BINARY"], "sub", "orders", "--ack", "--group", "default", "--server", node.address("client")]
+    command = [os.environ["MORTARMQ_BINARY"], "sub", "orders", "--group", "default", "--server", node.address("client")]
     with subprocess.Popen(command, stdout=subprocess.DEVNULL) as consumer:
         try:
             expect(page.get_by_role("group", name="Consumers").locator("tbody tr")).to_have_count(1)
