@@ -144,7 +144,7 @@ def test_the_threads_of_a_later_pool_go_past_an_error_that_a_future_holds(app):
             raise error
 
     job = order.enqueue()
-    app.drain(skip_delays=True)
+    app.drain(skip_delays=True, raise_errors=False)
     job.result(0)
     assert calls == ["card", "invoice", "invoice"]
 
@@ -159,6 +159,24 @@ def test_a_resume_gets_concurrent_results_in_their_first_order(app):
 
     run_to_end(app, parent).result(0)
     assert orders[0] == orders[1]
+
+
+def test_a_stall_in_a_resume_changes_no_winner(app):
+    winners = []
+
+    async def late() -> str:
+        await asyncio.sleep(0.1)
+        time.sleep(2 if winners else 0)
+        await asyncio.sleep(0.1)
+        return await step.arun("fast", asyncio.sleep, 0, "fast")
+
+    async def parent() -> None:
+        racers = [step.arun("slow", asyncio.sleep, 0.8, "slow"), late()]
+        winners.append([await it for it in asyncio.as_completed(racers)])
+        await step.asleep("nap", DAY)
+
+    run_to_end(app, parent).result(0)
+    assert winners[0] == winners[1]
 
 
 @pytest.fixture(params=["sqlalchemy", "sqlite3"])

@@ -19,6 +19,8 @@ if TYPE_CHECKING:
     from .open_step import OpenStep
 
 _HOLD_MARGIN = 1.0
+_STALL = 0.1
+"""A waiting step looks more often than this, unless the process is stalled."""
 _FAILED_MAX = 3
 """Failed steps are usually saved together, so each needs only its nearest predecessors."""
 _REACTION_TIME = 0.001
@@ -69,6 +71,9 @@ class Order:
         """The position of the last result that was handed over, if other steps were open then."""
         self._is_obsolete = False
         """Whether the saved order has proved impossible, as after a deploy."""
+        self._waited = 0.0
+        """For how long overdue results have been held since one was let go."""
+        self._looked_at = 0.0
         self._waiters: defaultdict[Hashable, list[OpenStep]] = defaultdict(list)
         self._lock = threading.RLock()
 
@@ -149,11 +154,10 @@ class Order:
         """Queues a saved result. `saved` has the names in its `after` that are saved."""
         step.position = position
         if position:
-            deadline = self._deadline(position)
 
             def find_obstacle() -> Hashable:
                 step.check_wanted()
-                self._is_obsolete |= time.monotonic() > deadline
+                self._note_waiting(position)
                 if self._is_obsolete:
                     return None
                 if position["begun"] not in self._has_ended:
@@ -163,6 +167,7 @@ class Order:
             await self._wait(step, find_obstacle)
 
         with self._lock:
+            self._waited = 0.0
             self._enqueue(step, has_failed=False)
             self.stop_replaying(step)
 
@@ -270,19 +275,23 @@ class Order:
     async def _hold_overtaken(self, step: "OpenStep") -> None:
         if not (position := step.overtaken):
             return
-        deadline = self._deadline(position)
 
         def find_obstacle() -> Hashable:
             step.steps.check_lease()
-            self._is_obsolete |= time.monotonic() > deadline
+            self._note_waiting(position)
             # The result must be saved even if the run is over.
             is_over = step.is_late or step.steps.suspension()
             return ("begun", position["begun"]) if self._is_held(step) and not is_over else None
 
         await self._wait(step, find_obstacle)
+        self._waited = 0.0
 
-    def _deadline(self, position: Position) -> float:
-        return max(self._started_at + position["ms"] / 1000, time.monotonic()) + _HOLD_MARGIN
+    def _note_waiting(self, position: Position) -> None:
+        """Gives up an order that the function does not follow. Neither a stall nor a long replay is a sign of that."""
+        if self.elapsed_ms > position["ms"]:
+            before, self._looked_at = self._looked_at, time.monotonic()
+            self._waited += min(self._looked_at - before, _STALL)
+            self._is_obsolete |= self._waited > _HOLD_MARGIN
 
     def _position(self, after: list[str]) -> Position:
         return {"after": after, "begun": self._last_begun, "ms": self.elapsed_ms}
