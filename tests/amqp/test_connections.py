@@ -367,10 +367,9 @@ def test_idle_connection_memory(node: Node, tmp_path: Path) -> None:
 
 def test_channels_share_a_budget(tmp_path: Path) -> None:
     node = Node(tmp_path, amqp=True, receive_budget_bytes="32MiB")
-    with running(node), Peer(node.amqp_url) as first, Peer(node.amqp_url) as greedy, Peer(node.amqp_url) as modest:
-        first.open(channels=2000)
-        greedy.open(channels=1088)
-        modest.open(channels=8)
+    with running(node), ExitStack() as peers:
+        # Each connects only in its turn, because a handshake has a time limit.
+        _, greedy, _ = (peers.enter_context(Peer(node.amqp_url)).open(channels=it) for it in (2000, 1088, 8))
 
         reply = greedy.call(1089, Channel.Open(), object)
         assert (reply if isinstance(reply, Connection.Close) else greedy.receive()).reply_code == 506

@@ -212,7 +212,7 @@ def test_others_may_publish(call: Callable[..., Response], channel: Any, locked:
 @pytest.mark.parametrize(
     "command",
     [
-        "sub {} --group default --count 1 --timeout 5s",
+        "sub {} --group default --ack --count 1 --timeout 5s",
         "sub $dlq.{} --group new --ack --count 1 --timeout 5s",
         "peek {}",
         "peek $dlq.{}",
