@@ -10,7 +10,7 @@ use std::sync::Arc;
 use mortarmq_calls::refusal::failure;
 use mortarmq_calls::{Failure, Resume, Subscribe};
 use mortarmq_delivery::Leased;
-use mortarmq_shard::command::{ResumeMember, STEPS_MAX};
+use mortarmq_shard::command::{ResumeMember, STEPS_MAX, SettleItem, SettleKind};
 use mortarmq_shard::{Command, Group, NoticeKind, Outcome, Refusal};
 use mortarmq_types::{CommitIndex, DeliveryId, MemberId, Partition, mutant};
 
@@ -37,7 +37,11 @@ impl Consumers {
         let (topic, group, member) = (subscribe.topic, subscribe.group, resume.member);
         let secret_hash = secret_hash(resume.secret);
         if let Some(group_id) = engine.base.state().group_of_member(topic, &group, member, secret_hash) {
-            self.dispatch_mut().sessions.renew((group_id, member), now.monotonic);
+            let sessions = &mut self.dispatch_mut().sessions;
+            sessions.renew((group_id, member), now.monotonic);
+            if let Some(session) = sessions.get_mut((group_id, member)) {
+                session.is_being_resumed = true;
+            }
         }
         let session = NewSession {
             subscription: subscribe.subscription,
@@ -49,6 +53,16 @@ impl Consumers {
         };
         let command = Command::ResumeMember(ResumeMember { topic, group, member, secret_hash, subscribed_at: None });
         engine.writes.add_command(&command, WaiterKind::Join { to, session });
+    }
+
+    /// Refuses a release from a subscription that a proposed resume is about to end. It would follow the resume in the log, and so
+    /// take away a lease that the new connection has just been sent.
+    pub(crate) fn check_releases(&self, key: SessionKey, items: &[SettleItem]) -> Result<(), Failure> {
+        let is_replaced = || self.dispatch().sessions.get(key).is_some_and(|session| session.is_being_resumed);
+        if items.iter().any(|item| item.kind == SettleKind::Release) && is_replaced() {
+            return Err(failure(&Refusal::UnknownMember));
+        }
+        Ok(())
     }
 
     /// Attaches a session to the stream whose resume was applied, and queues everything that the client has missed.
@@ -84,6 +98,7 @@ impl Consumers {
         self.end_subscription(engine, key);
         let session = self.dispatch_mut().sessions.get_mut(key).ok_or_else(gone)?;
         session.connection = Some(destination);
+        session.is_being_resumed = false;
         session.client.clone_from(&resume.client);
         session.credit_epoch = resume.credit_epoch;
         session.set_messages(u32::from(resume.credit_messages), resume.credit_messages == u16::MAX);

@@ -59,6 +59,8 @@ pub(crate) struct Session {
     deadline: MonotonicTime,
     /// Whether it has expired, and its end is proposed.
     pub(super) ending: bool,
+    /// Whether its client has asked to resume it, which replaces this session once it is applied.
+    pub(super) is_being_resumed: bool,
 }
 
 impl Sessions {
@@ -192,6 +194,7 @@ impl Session {
             session_ms,
             deadline,
             ending: false,
+            is_being_resumed: false,
         }
     }
 

@@ -121,7 +121,11 @@ impl Node {
             Request::Subscribe(subscribe) => consumers.add_subscribe(engine, now, to, subscribe),
             Request::Member(request) => self.add_member_request(to, request)?,
             Request::Resume(resume) => add_auto_resume(engine, to, resume),
-            Request::Settle { subscription, items } => engine.add_settle(to, member(subscription)?.0, items),
+            Request::Settle { subscription, items } => {
+                let key = member(subscription)?;
+                consumers.check_releases(key, &items)?;
+                engine.add_settle(to, key.0, items);
+            }
             Request::SettleGroup { group, items } => engine.add_settle(to, group, items),
             Request::ConfirmNotice { subscription, kind, ownership_epoch } => {
                 confirm_notice(engine, to, member(subscription)?, kind, ownership_epoch);

@@ -107,6 +107,18 @@ fn p5_p7_resume_resends_missing_deliveries() {
 }
 
 #[test]
+fn p7_old_connection_cannot_release_what_a_resume_resends() {
+    let (mut rig, topic, first) = rig();
+    rig.connect(SECOND);
+    rig.node.handle_requests(rig.now, SECOND, vec![resume(topic, 1, MEMBER, &[])]);
+    refused(&mut rig, CONNECTION, settle(1, &first[0], SettleKind::Release));
+
+    assert_eq!(ids(&rig.take_deliveries()), ids(&first));
+    let replies = rig.request(SECOND, vec![settle(1, &first[0], SettleKind::Release)]).expect("no crash");
+    assert!(replies.iter().all(|reply| reply.result.is_ok()), "{replies:?}");
+}
+
+#[test]
 fn p5_queued_deliveries_wait_for_resume() {
     // Nothing is cached and reads are slow, so the connection breaks while its records are being read.
     let options = RigOptions { recent_bytes: 0, ..RigOptions::default() };
