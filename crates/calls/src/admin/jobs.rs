@@ -84,6 +84,9 @@ pub struct JobResponse {
     /// After a change, whether the job has an [`OpenCancel`].
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub has_open_cancel: bool,
+    /// After a change, whether the job is known to have had no delivery, and so has no children.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_never_run: bool,
 }
 
 /// The values that a job has saved.

@@ -108,6 +108,8 @@ pub(crate) struct ProposedChange {
     pub(crate) action: JobAction,
     /// The job's attempts when the change was proposed. The state forgets them with a cancel.
     pub(crate) attempts: u32,
+    /// Whether it had had no delivery by then. No save can then precede the change in the log.
+    pub(crate) has_never_run: bool,
 }
 
 /// A [`crate::JobAddress`] whose topic and group are resolved.

@@ -249,6 +249,9 @@ impl Queue {
 
     /// Those that the broker has linked come first, because a worker's own value may name them again.
     async fn children_of(&self, parent: &JobResponse, job: JobAddress) -> Result<Vec<Child>, Failure> {
+        if parent.has_never_run {
+            return Ok(Vec::new());
+        }
         let saved = confirmed(self.run_query(queries::Saved { job, name: None, max_bytes: None }).await)?;
         let steps = saved.values.iter().filter(|(name, _)| !PUBLIC_NAMES.contains(&&**name)).map(|(_, text)| text);
 

@@ -1,8 +1,10 @@
 //! Lists and closes the [cancels of parents](mortarmq_shard::parents) that no node has finished.
 
 use mortarmq_calls::{Failure, JobAddress, OpenCancel};
+use mortarmq_delivery::JobState;
 use mortarmq_shard::parents::Parent;
 use mortarmq_shard::{Command, State};
+use mortarmq_types::Cause;
 
 use crate::admin::operations::unknown_group;
 use crate::write::waiter::{Change, Job};
@@ -23,6 +25,13 @@ pub(crate) fn open(state: &State) -> Vec<OpenCancel> {
 pub(super) fn is_open(state: &State, job: &Job) -> bool {
     job.group(state)
         .is_some_and(|group| state.has_open_cancel(Parent { group, partition: job.partition, seq: job.seq }))
+}
+
+/// A waiting job has an entry from its first delivery on.
+pub(super) fn has_never_run(state: &State, job: &Job, found: JobState) -> bool {
+    let own = job.group(state).map(|group| &state.groups[&group].partitions[job.partition.index()]);
+    matches!(found, JobState::Ready | JobState::Delayed)
+        && own.and_then(|own| own.lease_of(job.seq)).is_none_or(|entry| entry.cause == Cause::First)
 }
 
 /// Builds the command that closes the cancel of a job.

@@ -244,10 +244,11 @@ impl Admin {
         let Outcome::Job { code, status } = *outcome else {
             unreachable!("ChangeJob ends in Job or Refused, not {outcome:?}")
         };
-        let ProposedChange { job, action, attempts } = change;
+        let ProposedChange { job, action, attempts, has_never_run } = change;
 
         let mut response = view::describe(engine, consumers, &job, status);
         response.is_conflict = code == JobCode::Conflict;
+        response.has_never_run = has_never_run;
         response.has_open_cancel = cancels::is_open(engine.base.state(), &job);
         response.warnings.extend(view::scope_warning(engine.base.state(), &job, &response.view));
 
@@ -344,7 +345,8 @@ pub(crate) fn job_change(base: &Base, change: JobChange) -> Result<(Command, Cha
         Some(caller) => Command::CancelTree(CancelTree { change, caller }.into()),
         None => Command::ChangeJob(change),
     };
-    Ok((command, Change::Job(ProposedChange { job, action, attempts: status.attempts })))
+    let has_never_run = cancels::has_never_run(state, &job, status.state);
+    Ok((command, Change::Job(ProposedChange { job, action, attempts: status.attempts, has_never_run })))
 }
 
 /// Whether a job is settled or has failed, so that the ledger knows more than the state.

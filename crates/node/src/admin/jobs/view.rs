@@ -47,7 +47,15 @@ pub(super) fn describe(engine: &Engine, consumers: &Consumers, job: &Job, status
 
     let own = job.group(state).map(|id| &state.groups[&id].partitions[job.partition.index()]);
     let redriven_from = own.and_then(|own| own.source_of(job.seq));
-    JobResponse { view, is_conflict: false, warnings, result: None, redriven_from, has_open_cancel: false }
+    JobResponse {
+        view,
+        is_conflict: false,
+        warnings,
+        result: None,
+        redriven_from,
+        has_open_cancel: false,
+        has_never_run: false,
+    }
 }
 
 /// Whether a consumer holds a job's lease.
