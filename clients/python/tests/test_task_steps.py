@@ -177,7 +177,7 @@ def test_a_direct_call_that_never_starts_does_not_warn(app):
         (lambda double: step.run(1, int), TypeError, "must be a str"),
         (lambda double: step.run("", int), Reject, "empty"),
         (lambda double: step.load("a\n"), Reject, "control character"),
-        (lambda double: step.sleep("a", 1e12), ValueError, "looks like a timestamp"),
+        (lambda double: step.sleep("a", 1e12), ValueError, "must be from 0"),
         (lambda double: step.sleep_until("a", datetime.now()), ValueError, "time zone"),
         (lambda double: step.map("a", double, itertools.count()), Reject, "more than 1000 jobs"),
         (lambda double: step.wait("a", ["an id"]), TypeError, r"app\.job"),

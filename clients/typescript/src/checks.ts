@@ -40,9 +40,9 @@ export function checkFlag(name: string, value: unknown): void {
   if (value !== undefined && typeof value !== "boolean") throw new TypeError(`${name} must be true or false`);
 }
 
-/** Refuses a duration that is so long, over 30 years, that it is probably `Date.now()` plus the duration. */
+/** Refuses a duration within ten years of the current time, which is probably `Date.now()` plus the duration. */
 export function checkNoTimestamp(name: string, ms: number | undefined): void {
-  if (ms === undefined || !(ms >= 1e12 && ms < Infinity)) return;
+  if (ms === undefined || !(Math.abs(ms - Date.now()) < 10 * 365 * 86_400_000)) return;
   throw new RangeError(`${name} of ${ms} looks like a timestamp; pass the time from now, \`when - Date.now()\``);
 }
 

@@ -1,12 +1,13 @@
 """Durations, which callers give as seconds or as a `timedelta`."""
 
 import math
+import time
 from datetime import timedelta
 
 Duration = float | timedelta
 
-_TIMESTAMP_MIN = 10**9
-"""As a timestamp, this is in 2001. As a number of seconds, it is 31 years."""
+_TIMESTAMP_RANGE = 10 * 365 * 86_400
+"""A number of seconds that is this close to the current time is taken for a timestamp."""
 
 
 def seconds(name: str, duration: Duration) -> float:
@@ -27,6 +28,6 @@ def milliseconds(name: str, duration: Duration) -> int:
 
 def from_now(name: str, duration: Duration) -> Duration:
     """Returns a duration that counts from now, and refuses a timestamp. A `timedelta` cannot be one."""
-    if not isinstance(duration, timedelta) and _TIMESTAMP_MIN <= seconds(name, duration) < math.inf:
+    if not isinstance(duration, timedelta) and abs(seconds(name, duration) - time.time()) < _TIMESTAMP_RANGE:
         raise ValueError(f"{name}={duration} looks like a timestamp; pass the seconds from now, `when - time.time()`")
     return duration
