@@ -68,7 +68,7 @@ fn with_dead(broker: &Broker, count: u32) {
     broker.rows(&["pub", "orders", "{n}", "--count", &count.to_string(), "--key", "k"]);
     let count = count.to_string();
     let reject = ["--exec", "echo never >&2; exit 65", "--count", count.as_str()];
-    broker.rows(&[&["sub", "orders", "--ack", "--group", "billing"], &reject[..]].concat());
+    broker.rows(&[&["sub", "orders", "--group", "billing"], &reject[..]].concat());
 }
 
 #[test]
