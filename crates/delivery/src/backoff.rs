@@ -62,6 +62,7 @@ mod tests {
             max_passed_over: 1,
             exempt_retries: 0,
             caps_hot_keys: false,
+            cancel_hides_followers: false,
             max_acked_ahead: 0,
             max_in_flight: 0,
             max_attempts: 0,

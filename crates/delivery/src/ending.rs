@@ -204,10 +204,13 @@ impl GroupPartition {
         let mut followers = self.followers(key, seq);
         mutant!(KeyOrderLost, followers.clear());
 
+        // After a release or a hold, nobody is working on the followers. But every settle of a canceled lease is a release.
+        let is_canceled = || self.entry(seq).lease().is_some_and(|lease| lease.is_canceled());
+        let may_hide = matches!(failure, Failure::Expired | Failure::Nacked { .. })
+            || (failure == Failure::GivenBack && rules.cancel_hides_followers && is_canceled());
+
         self.end_one(seq, failure, rules, now, ended);
         let mut count = 1_u32;
-        // After a release or a hold, nobody is working on the followers.
-        let may_hide = matches!(failure, Failure::Expired | Failure::Nacked { .. });
         for follower in followers {
             self.end_one(follower, Failure::Follower { may_hide }, rules, now, ended);
             count = count.saturating_add(1);

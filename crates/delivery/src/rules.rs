@@ -29,6 +29,8 @@ pub struct GroupRules {
     /// Whether a hot key is kept from holding up the others even if its messages cannot be packed. Up to `exempt_retries` waiting
     /// entries beyond the shares of their keys then do not count toward `max_passed_over`, and isolated messages take turns.
     pub caps_hot_keys: bool,
+    /// Whether the messages that were received after a canceled one of their key stay hidden when its lease ends.
+    pub cancel_hides_followers: bool,
     /// Maximum settled messages past the oldest unsettled one. At the limit, nothing new is offered. 0 = no limit.
     pub max_acked_ahead: u32,
     /// Maximum live leases in this partition. 0 = no limit.

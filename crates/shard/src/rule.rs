@@ -263,6 +263,8 @@ rules! {
     StepsResetAttempts, since 6;
     /// Before, a cancel either stopped a running job or left it alone.
     CancelWaitsForRun, since 6;
+    /// Before, the delete of a canceled message made the later ones of its key and batch visible at once.
+    CancelHidesFollowers, since 6;
 
     // Version 6: children and waits.
 

@@ -40,6 +40,7 @@ fn group() -> GroupPartition {
         fair: None,
         exempt_retries: 0,
         caps_hot_keys: false,
+        cancel_hides_followers: false,
     };
     let now = Now { cluster: TopicTime::ZERO, lease: LeaseTime::ZERO, delay: TopicTime::ZERO };
     let limits = LeaseLimits { messages: 8, bytes: 100, steps: 100, first_may_exceed_bytes: false };

@@ -78,6 +78,7 @@ const RULES: GroupRules = GroupRules {
     fair: None,
     exempt_retries: 0,
     caps_hot_keys: false,
+    cancel_hides_followers: false,
 };
 
 impl TestRun {

@@ -9,9 +9,9 @@ use std::{
 use mortarmq_delivery::{
     Counters, Death, Delayed, DropReason, DuePosition, End, Ended, Fate, Grant, GroupPartition, GroupRules,
     LeaseLimits, LeaseOutcome, LeaseRequest, LeaseStop, Leased, MessageIndex, MessageMeta, Now, Order,
-    RepositionInProgress, Repositioned, Settle, SettleError, Settled, State,
+    RepositionInProgress, Repositioned, Settle, SettleError, Settled, State, Visibility,
 };
-use mortarmq_types::{Cause, DeliveryId, KeyHash, LeaseTime, MemberId, Position, Seq, TopicTime};
+use mortarmq_types::{Cause, DeliveryId, KeyHash, LeaseTime, MemberId, Position, Seq, TopicTime, WallTime};
 
 /// A group with the messages of its partition. Sequences start at 1.
 struct Bench {
@@ -19,6 +19,7 @@ struct Bench {
     rules: GroupRules,
     facts: Vec<MessageMeta>,
     known: usize,
+    visibility: Option<Visibility>,
     last_delivery_id: DeliveryId,
     cluster_ms: u64,
     gaps_ms: u64,
@@ -82,9 +83,11 @@ impl Bench {
                 fair: None,
                 exempt_retries: 0,
                 caps_hot_keys: false,
+                cancel_hides_followers: false,
             },
             facts: keys.iter().map(fact).collect(),
             known: usize::MAX,
+            visibility: None,
             last_delivery_id: DeliveryId::ZERO,
             cluster_ms: 0,
             gaps_ms: 0,
@@ -138,7 +141,7 @@ impl Bench {
             granted_at: Position::default(),
             alone: self.alone,
             is_exempt: false,
-            visibility: None,
+            visibility: self.visibility,
             other_partitions: Default::default(),
         };
         let mut group = self.group.clone();
@@ -1425,4 +1428,18 @@ fn p8_a_million_of_one_key_wait_while_all_others_pass_and_beyond_that_nothing_ne
         hot_ones += hot;
     }
     assert_eq!((hot_ones, bench.counters().1), (HOT, keys.len() as u64));
+}
+
+#[test]
+fn p5_delete_of_a_canceled_message_leaves_the_rest_of_its_batch_hidden() {
+    for (cancel_hides_followers, visible) in [(true, &[][..]), (false, &[2])] {
+        let mut bench = Bench::with_keys(&[7, 7]);
+        bench.rules.cancel_hides_followers = cancel_hides_followers;
+        bench.visibility = Some(Visibility { wall: WallTime::new(1), is_repeatable: false, batches_by_key: true });
+        assert_eq!(bench.lease(A, 2), [1, 2]);
+
+        assert!(bench.group.cancel_leased(Seq::FIRST));
+        assert_eq!(bench.settle_as(1, 1, Settle::AckHidden), Err(SettleError::Canceled));
+        assert_eq!(bench.lease(B, 2), visible);
+    }
 }

@@ -34,6 +34,7 @@ const fn rules(order: Order, max_passed_over: u32) -> GroupRules {
         fair: None,
         exempt_retries: 0,
         caps_hot_keys: false,
+        cancel_hides_followers: false,
     }
 }
 

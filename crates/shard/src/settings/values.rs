@@ -287,6 +287,7 @@ impl GroupSettings {
             max_passed_over: small(Setting::MaxPassedOver),
             exempt_retries: if self.traits.exempts_retries { EXEMPT_RETRIES } else { 0 },
             caps_hot_keys: self.traits.caps_hot_keys,
+            cancel_hides_followers: false,
             max_acked_ahead: small(Setting::MaxAckedAhead),
             max_in_flight: small(Setting::MaxInFlight),
             max_attempts: small(Setting::MaxAttempts),

@@ -84,6 +84,7 @@ impl State {
     /// A group's delivery rules in a partition. A queue whose dead letters cannot reach their topic keeps its messages instead.
     pub(crate) fn rules(&self, group: &Group, number: usize) -> GroupRules {
         let mut rules = group.settings.rules();
+        rules.cancel_hides_followers = self.has(Rule::CancelHidesFollowers);
         if self.has(Rule::FailingMessagesRequeue) {
             rules.queue_end = self.topics[&group.topic].partitions.get(number).map(|it| it.last_seq.next());
         }

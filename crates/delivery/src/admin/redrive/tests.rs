@@ -36,6 +36,7 @@ const RULES: GroupRules = GroupRules {
     fair: None,
     exempt_retries: 0,
     caps_hot_keys: false,
+    cancel_hides_followers: false,
 };
 const NOW: Now = Now { cluster: TopicTime::new(50), lease: LeaseTime::new(40), delay: TopicTime::new(50) };
 const LAST: Seq = Seq::new(9);

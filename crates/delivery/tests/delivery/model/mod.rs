@@ -690,6 +690,7 @@ fn rules() -> impl Strategy<Value = GroupRules> {
                 fair: None,
                 exempt_retries,
                 caps_hot_keys: false,
+                cancel_hides_followers: false,
             }
         },
     )
