@@ -15,7 +15,7 @@ fn consumer(broker: &Broker, attempts: &Path, settings: &[&str]) -> Child {
         "read value; echo \"$MORTARMQ_SEQUENCE $MORTARMQ_ATTEMPT\" >> {}; [ \"$value\" = poison ] && kill -9 $PPID; exit 0",
         attempts.display()
     );
-    let mut args = vec!["sub", "orders", "--ack", "--group", "g"];
+    let mut args = vec!["sub", "orders", "--group", "g"];
     settings.iter().for_each(|setting| args.extend(["--set", setting]));
     args.extend(["--exec", &command]);
     let mut child = broker.command(&args);

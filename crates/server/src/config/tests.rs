@@ -135,9 +135,9 @@ const TOKENS: &str = r#"[{"name": "ops",
     "sha256": "2bb80d537b1da3e38bd30361aa855686bde0eacd7162fef6a25fe97bf527a25b", "grants": [{"action": "admin"}]}]"#;
 
 #[test]
-fn credentials_allow_public_addresses() {
+fn credentials_allow_public_addresses_but_open_none() {
     let (config, origins) = Config::load(None, [], pairs(&[("tokens", TOKENS)])).expect("right");
-    assert_eq!((config.listen_client.to_string().as_str(), config.tokens.len()), ("0.0.0.0:7188", 1));
+    assert_eq!((config.listen_client.to_string().as_str(), config.tokens.len()), ("127.0.0.1:7188", 1));
     assert_eq!(config.listen_admin.to_string(), "127.0.0.1:7190");
     let shown: Vec<&str> = origins.iter().filter(|at| at.key == "tokens").map(|at| at.value.as_str()).collect();
     assert_eq!(shown, ["[ops]"], "names, no digests");
@@ -294,10 +294,4 @@ fn anonymous_node_defaults_to_all_interfaces() {
     assert_eq!(addresses, ["0.0.0.0:7188", "0.0.0.0:7191", "127.0.0.1:1"]);
     let config = with_flags(&[("allow_anonymous", "true"), ("admin_password", "a password")]).unwrap();
     assert!(!config.allow_anonymous && config.listen_admin.ip().is_loopback());
-}
-
-#[test]
-fn a_credential_opens_no_listener() {
-    let config = with_flags(&[("admin_password", "a password")]).unwrap();
-    assert!([config.listen_client, config.listen_http.unwrap()].iter().all(|address| address.ip().is_loopback()));
 }

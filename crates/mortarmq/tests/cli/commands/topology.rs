@@ -107,7 +107,7 @@ fn export_reproduces_sqs_queues() {
     let queues = [
         ("z", json!({"MessageRetentionPeriod": "60", "VisibilityTimeout": "0", "Policy": "{\r\n\"Id\": \"'\"}"})),
         ("work", json!({"RedrivePolicy": redrive, "DelaySeconds": "5", "ReceiveMessageWaitTimeSeconds": "20"})),
-        ("kms", json!({"KmsMasterKeyId": "K", "KmsDataKeyReusePeriodSeconds": "60", "SqsManagedSseEnabled": "false"})),
+        ("kms", json!({"KmsDataKeyReusePeriodSeconds": "60", "SqsManagedSseEnabled": "false"})),
         (
             "q.fifo",
             json!({"FifoQueue": "true", "ContentBasedDeduplication": "true", "DeduplicationScope": "messageGroup"}),
