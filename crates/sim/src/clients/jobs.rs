@@ -8,9 +8,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use mortarmq_admin_api::JobState;
 use mortarmq_history::{Operate, OperateAction, Outcome, Record};
 use mortarmq_node::{AdminOperation, Call, CallResponse, Delivery, JobAddress, JobChange, JobResponse, QueryResponse};
-use mortarmq_shard::Published;
 use mortarmq_shard::command::{ChangeJob, JobAction};
 use mortarmq_shard::uniqueness::DISTINCT_HEADER;
+use mortarmq_shard::{Published, Rule};
 use mortarmq_types::{CommitIndex, DeliveryId, Partition, Position, Seq, TopicIncarnation};
 use mortarmq_util::Rng;
 
@@ -230,6 +230,16 @@ impl World {
     /// Whether a reschedule may have replaced the delay, backoff or hide that a delivery follows.
     pub(super) fn is_rescheduled(&self, consumer: usize, delivery: &Delivery) -> bool {
         self.reschedule_of(consumer, delivery).is_some()
+    }
+
+    /// Whether an earlier message of the partition was canceled while it ran, in a version in which that released its batch.
+    pub(super) fn follows_releasing_cancel(&self, consumer: usize, delivery: &Delivery) -> bool {
+        let place = (delivery.topic, self.consumers[consumer].group, delivery.partition);
+        let is_earlier =
+            |job: Job| (job.incarnation, Some(job.group), job.partition) == place && job.seq < delivery.seq;
+
+        self.settings.apply_version < Rule::CancelHidesFollowers.version().into()
+            && self.jobs.changes.iter().any(|it| it.action == JobAction::CancelRunning && is_earlier(it.job))
     }
 
     /// How much too early a delivery is for its latest reschedule, or else for the delay of its publish, in microseconds.

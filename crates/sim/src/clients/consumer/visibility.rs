@@ -199,6 +199,7 @@ impl World {
             || self.has_corruption()
             || self.operator.may_move(topic, 0)
             || self.is_rescheduled(number, delivery)
+            || self.follows_releasing_cancel(number, delivery)
         {
             return;
         }
