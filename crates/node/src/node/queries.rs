@@ -136,6 +136,7 @@ impl Node {
     fn look_up(&mut self, requester: Requester, query: &Query) -> Result<Option<QueryResponse>, Failure> {
         let Self { engine, consumers, admin, publisher, redrives, cluster, outgoing_moves, .. } = self;
         let (base, state, records, since) = (&engine.base, engine.base.state(), &admin.tasks, cluster.ready_since);
+        let node_id = base.config.node_id;
 
         let topic =
             query.topic().map(|name| state.topic_by_name(name).ok_or_else(|| unknown_topic(name))).transpose()?;
@@ -176,9 +177,7 @@ impl Node {
             Query::Relatives(_) => Vec::from_iter(state.relatives(named().0).map(|it| it.name.clone())).into(),
             Query::FamilySize(key) => MoveResponse::Size(family_size(state, key)).into(),
             Query::LooseTies => MoveResponse::LooseTies(self.forwarder.loose_ties(state)).into(),
-            Query::Metadata { names } => {
-                metadata::view(state, base.config.node_id, base.reported_epoch(), names).into()
-            }
+            Query::Metadata { names } => metadata::view(state, node_id, base.reported_epoch(), names).into(),
             Query::Overview { since, waits } => {
                 let waits = *waits && requester.freshness == Freshness::Confirmed;
                 return Ok(self.overviews.serve(base, requester.query_id, *since, waits));
