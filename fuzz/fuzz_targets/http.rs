@@ -24,7 +24,7 @@ use mortarmq_node::{
 };
 use mortarmq_service::access::Access;
 use mortarmq_service::pipeline::channel::{ConnectionReceiver, ConnectionSender};
-use mortarmq_service::{Backend, Limits, Queue, QueueEdit, Responder};
+use mortarmq_service::{Backend, Caller, Limits, Queue, QueueEdit, Responder};
 use mortarmq_shard::command::CreateTopic;
 use mortarmq_shard::record::{Record, open_record};
 use mortarmq_shard::{BatchBuilder, BatchTime, Catalog, Command, Effect, Outcome, PublishRun, Shard};
@@ -223,7 +223,7 @@ impl Process for Node {
         false
     }
 
-    fn metrics(&self) -> Pin<Box<dyn Future<Output = String> + Send + '_>> {
+    fn metrics(&self, _: Caller) -> Pin<Box<dyn Future<Output = String> + Send + '_>> {
         Box::pin(async { String::new() })
     }
 

@@ -438,15 +438,7 @@ impl Model {
             Command::SetPaused(command) => self.set_paused(command, seen),
             Command::ChangeDefaults(patch) => self.change_defaults(patch, seen),
             Command::RaiseApplyVersion { version } => {
-                if let Some(defaults) = &mut self.defaults {
-                    defaults.apply_version = active.max(*version);
-                    if active < 2 && *version >= 2 {
-                        self.retain_until_due();
-                    }
-                    if active < 3 {
-                        self.version_3_at = self.time;
-                    }
-                }
+                self.raise_apply_version(*version);
                 seen.expect(&Outcome::Done)
             }
             Command::CreateQueue(create) => self.create_queue(create, seen),
@@ -476,6 +468,19 @@ impl Model {
             Command::Commit(commit) => self.commit(commit, seen),
             Command::Transaction(both) => self.transact(both, seen),
             Command::EndRevocation(end) => self.end_revocation(end, seen),
+        }
+    }
+
+    fn raise_apply_version(&mut self, version: u32) {
+        let active = self.defaults().apply_version;
+        if let Some(defaults) = &mut self.defaults {
+            defaults.apply_version = active.max(version);
+            if active < 2 && version >= 2 {
+                self.retain_until_due();
+            }
+            if active < 3 {
+                self.version_3_at = self.time;
+            }
         }
     }
 
