@@ -402,7 +402,6 @@ impl Model {
     }
 
     fn dispatch(&mut self, command: &Command, seen: &Seen<'_>) -> Verdict {
-        let active = self.defaults().apply_version;
         match command {
             Command::SetDefaults(defaults) => {
                 self.defaults.get_or_insert_with(|| defaults.as_ref().clone());
