@@ -10,7 +10,7 @@ import { Broker } from "mortarmq/testing";
 import { z } from "zod";
 
 import { Repeats } from "../dist/tasks/worker/repeats.js";
-import { fail, newApp, newLogger, newName, PACKAGE, startNode, writeFiles } from "./support-tasks.js";
+import { fail, newApp, newLogger, newName, PACKAGE, proxied, startNode, writeFiles } from "./support-tasks.js";
 import { broker as production, client } from "./support.js";
 
 async function startBroker(t) {
@@ -167,6 +167,21 @@ test("a test that restores the environment stays on the test broker", async (t) 
   await task.enqueue();
   await assert.rejects(client.getTopic(task.name), { code: "UNKNOWN_TOPIC" });
   assert.equal((await broker.client().getGroup(task.name)).depth, 1);
+});
+
+test("a drain runs a job whose delay ends while it lists the delayed ones", async (t) => {
+  let lists = 0;
+  const own = await proxied(t, async (url, _text, response) => {
+    if (!url.includes("state=delayed") || lists++ > 0) return;
+    await own.runNow(job.id);
+    response.end(JSON.stringify({ jobs: [], next_page_token: "" }));
+  });
+  const app = new App(own, { logger: newLogger() });
+  const task = app.task(newName(), (_input, { step }) => step.sleep("nap", 3_600_000));
+  const job = await task.enqueue({}, { delayMs: 3_600_000 });
+
+  await app.drain({ skipDelays: true });
+  assert.equal((await job.status()).state_name, "done");
 });
 
 test("a drain names a job that always pauses its task", async () => {

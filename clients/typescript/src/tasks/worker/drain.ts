@@ -64,16 +64,21 @@ async function watch(
   // A job that waits for a delayed one ends only after that delay is skipped.
   const waitingOf = (topic: string): number => (skipDelays ? worker.waitingOf(topic) : 0);
 
+  // The number of attempts before the last listing, if that found nothing to skip.
+  let emptyAt: number | undefined;
+
   for (let round = 0; ;) {
     const hasWaiting = await untilNothingIsDue(client, worker.served, waits, waitingOf, signal);
-    if (!skipDelays || signal.aborted) return;
+    const { attempts } = worker;
+    // A delay that ends during the listing is in no list, so only a later reading shows that no job has run since.
+    if (!skipDelays || signal.aborted || emptyAt === attempts) return;
 
     const [jobs, pauses] = await Promise.all([
       Promise.all(topics.map((topic) => skipDelaysOf(client, topic, waits))),
       Promise.all(topics.map((topic) => skipPause(client, topic))),
     ]);
     const job = jobs.find(Boolean);
-    if (!job && !pauses.includes(true) && !hasWaiting) return;
+    emptyAt = job || pauses.includes(true) || hasWaiting ? undefined : attempts;
     if (job && ++round > ROUNDS_MAX) {
       const subject = `mortarmq ${job.topic}: the job ${job.id}`;
       throw new Error(`${subject} is still delayed after ${ROUNDS_MAX} rounds; does it repeat forever?`);
