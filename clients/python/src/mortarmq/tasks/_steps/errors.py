@@ -2,30 +2,41 @@
 
 import importlib
 import json
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import suppress
-from functools import reduce
+from enum import Enum
+from functools import partial, reduce
 from types import MemberDescriptorType
-from typing import Any
+from typing import Any, NoReturn, TypeVar
 
 from ..._retry import encode_json
 from ...errors import Reject
 
+T = TypeVar("T")
 
-def encode_error(error: BaseException) -> dict[str, Any]:
-    """Leaves out the attributes that have no JSON form."""
-    kind = type(error)
+_DEPTH_MAX = 4
+"""Ends a cycle of errors, and keeps a long chain of causes within the limit on a value."""
+
+
+def encode_error(error: BaseException, depth: int = 0) -> dict[str, Any]:
+    """Saves the attributes that are JSON, errors or enums, and only the names of the others."""
     try:
         message = str(error).encode(errors="replace").decode()
     except Exception:
         message = ""
 
-    saved: dict[str, Any] = {"type": f"{kind.__module__}:{kind.__qualname__}", "message": message, "attributes": {}}
+    saved: dict[str, Any] = {"type": _path_of(type(error)), "message": message, "attributes": {}}
     for name, value in _attributes(error):
-        with suppress(TypeError, ValueError, RecursionError):
-            saved["attributes"][name] = _copy(value)
+        try:
+            if isinstance(value, Exception | Enum):
+                form = _encode_object(value, depth + 1)
+                saved.setdefault("objects", {})[name] = form
+            else:
+                saved["attributes"][name] = _copy(value)
+        except (TypeError, ValueError, LookupError, RecursionError, Reject):
+            saved.setdefault("lost", []).append(name)
     if isinstance(error, BaseExceptionGroup):
-        saved["errors"] = [encode_error(it) for it in error.exceptions]
+        saved["errors"] = [encode_error(it, depth) for it in error.exceptions]
     elif error.args != (message,):
         with suppress(TypeError, ValueError, RecursionError):
             saved["args"] = _copy(error.args)
@@ -35,13 +46,14 @@ def encode_error(error: BaseException) -> dict[str, Any]:
 def restore_error(step: str, saved: dict[str, Any]) -> Exception:
     """Calls no `__init__`, whose parameters are unknown."""
     try:
-        kind, message = _find_class(saved["type"]), saved["message"]
+        kind, message = _find_class(saved["type"], Exception), saved["message"]
+        members = _hide_defaults(kind, saved.get("lost", ()))
         with suppress(Exception):
-            if str(error := _build(step, kind, saved)) == message:
+            if not members and str(error := _build(step, kind, saved)) == message:
                 return error
 
-        # The class builds its text from attributes that were not saved.
-        members = {"__str__": lambda _: message, "__module__": kind.__module__, "__qualname__": kind.__qualname__}
+        # The class may build its text from attributes that were not saved.
+        members |= {"__str__": lambda _: message, "__module__": kind.__module__, "__qualname__": kind.__qualname__}
         return _build(step, type(kind.__name__, (kind,), members), saved)
     except Exception as problem:
         raise cannot_restore(step, problem) from None
@@ -63,6 +75,34 @@ def explicit_causes(error: BaseException) -> Iterator[BaseException]:
             left += error.exceptions if isinstance(error, BaseExceptionGroup) else []
 
 
+def _encode_object(value: Exception | Enum, depth: int) -> dict[str, Any]:
+    """Raises unless a later run can restore it."""
+    if depth > _DEPTH_MAX:
+        raise RecursionError
+    form = (
+        {"enum": _path_of(type(value)), "value": _copy(value.value)}
+        if isinstance(value, Enum)
+        else encode_error(value, depth)
+    )
+    _restore_object("", form)
+    return form
+
+
+def _restore_object(step: str, form: dict[str, Any]) -> object:
+    return _find_class(form["enum"], Enum)(form["value"]) if "enum" in form else restore_error(step, form)
+
+
+def _hide_defaults(kind: type[Exception], lost: Sequence[str]) -> dict[str, object]:
+    """The members of a subclass in which reading a lost attribute fails, where the class would supply another value."""
+
+    def fail(error: Exception, name: str) -> NoReturn:
+        raise AttributeError(f"the attribute {name} was not saved", name=name, obj=error)
+
+    hidden = [it for it in lost if not it.startswith("__")]
+    members: dict[str, object] = {it: property(partial(fail, name=it)) for it in hidden if hasattr(kind, it)}
+    return members | ({"__getattr__": fail} if lost and hasattr(kind, "__getattr__") else {})
+
+
 def _build(step: str, kind: type[Exception], saved: dict[str, Any]) -> Exception:
     args = saved.get("args", [saved["message"]])
     if "errors" in saved:
@@ -70,7 +110,8 @@ def _build(step: str, kind: type[Exception], saved: dict[str, Any]) -> Exception
 
     error = kind.__new__(kind, *args)
     object.__setattr__(error, "args", tuple(args))
-    for name, value in saved["attributes"].items():
+    objects = {name: _restore_object(step, form) for name, form in saved.get("objects", {}).items()}
+    for name, value in (saved["attributes"] | objects).items():
         # The members of some built-in classes are read-only, and `__new__` has set those.
         with suppress(AttributeError):
             object.__setattr__(error, name, value)
@@ -80,6 +121,8 @@ def _build(step: str, kind: type[Exception], saved: dict[str, Any]) -> Exception
 def _attributes(error: BaseException) -> Iterator[tuple[str, object]]:
     """Includes slots, such as the `errno` of an `OSError`."""
     yield from vars(error).items()
+    if error.__cause__ is not None:
+        yield "__cause__", error.__cause__
     for kind in type(error).__mro__:
         for name, member in vars(kind).items():
             is_slot = isinstance(member, MemberDescriptorType) and not name.startswith("__")
@@ -87,25 +130,29 @@ def _attributes(error: BaseException) -> Iterator[tuple[str, object]]:
                 yield name, value
 
 
-def _find_class(path: str) -> type[Exception]:
+def _path_of(kind: type) -> str:
+    return f"{kind.__module__}:{kind.__qualname__}"
+
+
+def _find_class(path: str, base: type[T]) -> type[T]:
     module, _, name = path.partition(":")
     if "<locals>" in name:
         raise LookupError(f"the class {name} is defined inside a function")
 
     with suppress(ImportError, AttributeError):
         kind: Any = reduce(getattr, name.split("."), importlib.import_module(module))
-        if isinstance(kind, type) and issubclass(kind, Exception):
+        if isinstance(kind, type) and issubclass(kind, base):
             return kind
 
     # Some libraries, such as botocore, create their classes at run time.
-    found = {it for it in _subclasses(Exception) if (it.__module__, it.__qualname__) == (module, name)}
+    found = {it for it in _subclasses(base) if (it.__module__, it.__qualname__) == (module, name)}
     found -= {it for it in found if it.__base__ in found}
     if len(found) != 1:
         raise LookupError(f"{len(found)} classes have the name {module}.{name}")
     return found.pop()
 
 
-def _subclasses(kind: type[Exception]) -> Iterator[type[Exception]]:
+def _subclasses(kind: type[T]) -> Iterator[type[T]]:
     for subclass in type.__subclasses__(kind):
         yield subclass
         yield from _subclasses(subclass)
