@@ -6,10 +6,14 @@ import dataclasses
 import json
 import sqlite3
 import subprocess
+import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, suppress
 from datetime import timedelta
+from http import HTTPStatus
+from io import BytesIO
+from urllib.error import HTTPError
 
 import httpx
 import pytest
@@ -69,16 +73,98 @@ def test_a_resume_gets_the_class_text_and_attributes_of_an_error(app, error, att
     assert seen == [(True, *expected), (False, *expected)]
 
 
-def test_an_attribute_that_was_not_saved_is_named(app):
+def test_a_resume_gets_the_cause_and_the_errors_and_enums_in_attributes(app):
+    error = IntegrityError("INSERT", {}, sqlite3.IntegrityError("UNIQUE"))
+    error.__cause__, error.status = TimeoutError("late"), HTTPStatus.CONFLICT
+    seen = []
+
     def parent() -> None:
         try:
-            step.run("fail", throw, subprocess.CalledProcessError(1, "ls", b"bytes"))
-        except subprocess.CalledProcessError as error:
-            len(error.output)
+            step.run("fail", throw, error)
+        except IntegrityError as caught:
+            seen.append([repr(it) for it in (caught.orig, caught.__cause__, caught.status)])
+        step.sleep("nap", DAY)
+
+    run_to_end(app, parent).result(0)
+    assert seen == [["IntegrityError('UNIQUE')", "TimeoutError('late')", "<HTTPStatus.CONFLICT: 409>"]] * 2
+
+
+@pytest.mark.parametrize(
+    ("error", "attribute"),
+    [
+        (subprocess.CalledProcessError(1, "ls", b"bytes"), "output"),
+        (IntegrityError("INSERT", {"id": object()}, ValueError()), "params"),
+        (HTTPError("http://localhost", 402, "declined", {}, BytesIO()), "read"),
+    ],
+    ids=["missing", "default of the class", "delegated"],
+)
+def test_an_attribute_that_was_not_saved_is_named(app, error, attribute):
+    def parent() -> None:
+        try:
+            step.run("fail", throw, error)
+        except type(error) as caught:
+            getattr(caught, attribute)
         step.sleep("nap", DAY)
 
     status = run_to_end(app, parent).status()
-    assert (status["attempts"], "'fail' cannot be restored (its attribute output" in status["last_error"]) == (1, True)
+    assert status["attempts"] == 1
+    assert f"'fail' cannot be restored (its attribute {attribute}" in status["last_error"]
+
+
+def test_a_step_on_a_thread_is_saved_although_a_failure_has_canceled_it(app):
+    calls, failures, has_begun = [], [ValueError()], threading.Event()
+
+    def hotel():
+        has_begun.set()
+        time.sleep(0.2)
+        calls.append("hotel")
+
+    async def flight():
+        await asyncio.to_thread(has_begun.wait)
+        if failures:
+            raise failures.pop()
+
+    async def parent() -> None:
+        async with asyncio.TaskGroup() as group:
+            group.create_task(step.arun("hotel", asyncio.to_thread, hotel))
+            group.create_task(step.arun("flight", flight))
+
+    run_to_end(app, parent).result(0)
+    assert calls == ["hotel"]
+
+
+def test_a_value_is_saved_although_its_step_is_canceled_while_it_waits_for_its_turn(app):
+    runs, calls = [], []
+
+    async def slow():
+        calls.append(len(runs))
+        if len(runs) == 1:
+            await asyncio.sleep(0.5)
+            raise ValueError
+
+    async def parent() -> None:
+        runs.append(1)
+        racer = asyncio.ensure_future(step.arun("slow", slow))
+        await asyncio.wait([racer], timeout=0.2)
+        if len(runs) == 2:
+            racer.cancel()
+            raise ValueError
+        await step.arun("next", asyncio.sleep, 0)
+        await racer
+
+    run_to_end(app, parent, max_attempts=3).result(0)
+    assert calls == [1, 2]
+
+
+def test_a_provided_value_that_was_not_passed_names_the_remedy(app):
+    def session(job):
+        yield sqlite3.connect(":memory:")
+
+    def book(db=provide(session)):  # noqa: B008
+        db.execute("SELECT 1")
+
+    status = run_to_end(app, lambda: step.run("book", lambda: book())).status()
+    assert "was not filled in" in status["last_error"]
 
 
 @pytest.mark.parametrize(("compensates", "calls"), [(False, 2), (True, 1)])

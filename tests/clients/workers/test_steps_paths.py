@@ -97,6 +97,23 @@ def test_a_sibling_does_not_go_past_an_error(steps, combinator, is_nested):
     assert steps.steps_run(job).count("bad") == len(steps.lines("enter", job))
 
 
+def test_an_error_that_a_sibling_may_have_seen_outlasts_the_failure_of_another_step(steps):
+    steps.serve()
+    sibling = seq(run("first", op("work", ms=200)), run("mail", op("fail")))
+    job = steps.enqueue(op("together", script=[op("try", script=[CARD]), sibling]))
+
+    assert steps.death(job)["attempts"] == 3
+    assert sorted(steps.steps_run(job)) == ["card", "first", "mail", "mail", "mail"]
+
+
+def test_an_error_is_saved_before_the_step_of_a_sibling_acts(steps):
+    steps.serve()
+    sibling = seq(run("first", op("work", ms=200)), run("second", hold()))
+    job = steps.enqueue(op("together", script=[op("try", script=[CARD]), sibling]))
+    steps.wait_until_held(job)
+    assert steps.saved(job)["card"]["$step"] == "error"
+
+
 ERROR_BESIDE_PAUSE = op("together", script=[op("try", script=[CARD]), seq(op("work", ms=200), pause())])
 
 

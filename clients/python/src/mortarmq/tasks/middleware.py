@@ -4,7 +4,7 @@ import inspect
 from collections.abc import AsyncIterator, Callable, Iterator, Mapping
 from contextlib import AsyncExitStack, ExitStack, asynccontextmanager, contextmanager
 from dataclasses import FrozenInstanceError, dataclass
-from typing import Any, TypeVar, cast
+from typing import TYPE_CHECKING, Any, TypeVar, cast
 
 from .._consumer.handler import check_callable
 
@@ -53,6 +53,12 @@ class Middleware:
 
     def __repr__(self) -> str:
         return f"provide({self.name})"
+
+    if not TYPE_CHECKING:
+
+        def __getattr__(self, name: str) -> object:
+            remedy = "pass its function itself to `step.run`, or pass a value"
+            raise AttributeError(f"a default from `provide` was not filled in, so it has no {name}; {remedy}")
 
     def enter(self, stack: ExitStack | AsyncExitStack, job: RunningJob) -> object:
         """Runs the function up to its `yield`, and returns that value. The rest runs when `stack` ends."""

@@ -14,6 +14,7 @@ for `async` tasks.
 A name has at most 200 bytes, a value 64 KiB, and a job 100,000 names and 16 MiB. Beyond that, a step raises `Reject`.
 """
 
+import asyncio
 import functools
 import threading
 from collections.abc import Awaitable, Callable, Iterable
@@ -101,7 +102,15 @@ def run(name: str, function: Callable[P, R], /, *args: P.args, **kwargs: P.kwarg
 async def arun(name: str, function: Callable[P, Awaitable[R]], /, *args: P.args, **kwargs: P.kwargs) -> R:
     """As `run`, for an `async` function. Several may run at once."""
     converter = result_converter(function, f"the step {name!r}")
-    return cast(R, (await runs.run(_async(name), functools.partial(function, *args, **kwargs), converter)).unwrap())
+    call = functools.partial(function, *args, **kwargs)
+    if cast(object, function) is not asyncio.to_thread:
+        return cast(R, (await runs.run(_async(name), call, converter)).unwrap())
+
+    # A cancellation does not stop a thread, so its work must still be saved.
+    async def run_to_end() -> Ending:
+        return await runs.run(_async(name), call, converter)
+
+    return cast(R, (await asyncio.shield(run_to_end())).unwrap())
 
 
 def sleep(name: str, duration: Duration) -> None:

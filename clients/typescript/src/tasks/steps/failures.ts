@@ -67,9 +67,12 @@ export class Failures {
   leave(error: unknown): { failure: unknown; tentative: string[] } {
     const unsaved = [...this.#unsaved.keys()];
     this.#unsaved.clear();
-    const tentative = unsaved.filter((step) => step.isTentative).map(({ name }) => name);
+    const causes = causesOf(error);
+    // A sibling may have acted on the other errors. But if no step's error leaves, this one may stand for any.
+    const leaving = unsaved.filter(({ errors }) => errors.some((it) => causes.has(it)));
+    const tentative = (leaving.length > 0 ? leaving : unsaved).filter((it) => it.isTentative).map(({ name }) => name);
 
-    for (const cause of causesOf(error)) {
+    for (const cause of causes) {
       const passed = this.#passed.get(cause);
       const wait = unsaved.find(({ permanent }) => permanent?.includes(cause));
       if (passed === undefined && !wait) continue;
@@ -77,7 +80,7 @@ export class Failures {
       const problem = wait
         ? `the wait "${wait.name}" can never succeed`
         : `the job went past the error of the step "${passed as string}", so a retry would get it again; ` +
-          "to run that step again, retry from it";
+          "retry from it, or from the first step that its handler has undone";
       return { failure: new Reject(`${problem}: ${summarize(cause)}`, { cause: error }), tentative };
     }
     return { failure: error, tentative };

@@ -42,7 +42,6 @@ class AttemptSteps(Steps):
     def __init__(self, execution: Execution) -> None:
         super().__init__(SavedValues(execution))
         self._execution = execution
-        self.is_retry = execution.message.cause in ("nacked", "redriven")
         self._client = execution.host.client
         self._pauses: set[OpenStep] = set()
         """The sleeps and waits that would suspend the job if no other step were open."""
@@ -119,7 +118,8 @@ class AttemptSteps(Steps):
                 raise Reject(f"the wait {found[0]!r} can never succeed: {cause}") from error
             if found := self.saved_errors.get(id(cause)):
                 problem = f"the job went past the error of the step {found[0]!r}, so a retry would get it again"
-                raise Reject(f"{problem}; to run that step again, retry from it: {summarize(cause)}") from error
+                remedy = "retry from it, or from the first step that its handler has undone"
+                raise Reject(f"{problem}; {remedy}: {summarize(cause)}") from error
 
     def forget(self, ended: Round) -> None:
         super().forget(ended)

@@ -8,7 +8,8 @@ import time
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from typing import TYPE_CHECKING, Any, NamedTuple
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, Any
 
 from ..._consumer.handler import is_in_idempotent_call
 from ...errors import Reject
@@ -16,6 +17,7 @@ from .._runner.execution import Suspension
 from .._status import PROGRESS, WAITING_FOR
 from ..job import Job
 from .branches import Origin
+from .errors import explicit_causes
 from .open_step import POLL_INTERVAL, AsyncStep, OpenStep, Round, inside_run
 from .order import Order
 from .saved import MISSING, Values
@@ -37,7 +39,8 @@ _SAVED_KINDS = {
 }
 
 
-class Unsaved(NamedTuple):
+@dataclass(slots=True)
+class Unsaved:
     """A result that is saved only once the function goes past it. If it ends the attempt, a retry gets a new one."""
 
     name: str
@@ -45,8 +48,18 @@ class Unsaved(NamedTuple):
     origin: Origin | None
     """`None` for a wait without an error, which any step goes past."""
     is_canceled: bool = False
-    keep: Callable[[], None] | None = None
-    """Puts it for a resume, which must not repeat the step although the function has not gone past it."""
+    tentative: "Tentative | None" = None
+
+
+@dataclass(slots=True)
+class Tentative:
+    """An error beside which only its siblings have gone on. They may know of it, so later runs get it too."""
+
+    error: Exception
+    put: Callable[[], None]
+    withdraw: Callable[[], None]
+    """Lets the retry run the step again."""
+    is_put: bool
 
 
 class Steps(ABC):
@@ -63,7 +76,6 @@ class Steps(ABC):
         self.refusal: Reject | None = None
         self.saved_errors: dict[int, tuple[str, Exception]] = {}
         """The errors that every later run gets too, by `id`, each with the name of its step."""
-        self.is_retry = False
         """Whether this run follows a failure, as opposed to a suspension or the death of a worker."""
         self.longest_call = 0.0
         """The seconds that the slowest function of a step has taken."""
@@ -83,7 +95,7 @@ class Steps(ABC):
     @property
     def has_unsaved_work(self) -> bool:
         """Whether a step would repeat if the run ended now. The heartbeat asks, and must not wait for the lock."""
-        return bool(self.open) or any(it.keep for it in self._unsaved)
+        return bool(self.open) or any(it.tentative and not it.tentative.is_put for it in self._unsaved)
 
     def begin(self, step: OpenStep) -> None:
         check_name(step)
@@ -144,12 +156,12 @@ class Steps(ABC):
         error: Exception | None,
         *,
         is_canceled: bool = False,
-        keep: Callable[[], None] | None = None,
+        tentative: Tentative | None = None,
     ) -> None:
         """Call it in the branch of the step, just before the function gets its result."""
         with self._lock:
             origin = Origin(error, (it.branch for it in self.open)) if error is not None or is_canceled else None
-            self._unsaved.append(Unsaved(name, put, origin, is_canceled, keep))
+            self._unsaved.append(Unsaved(name, put, origin, is_canceled, tentative))
 
     async def go_past(self, step: OpenStep) -> None:
         """Precedes each step. None may act on an error that a later run might not get."""
@@ -165,6 +177,17 @@ class Steps(ABC):
             raise suspension
 
         self.put_unsaved(lambda it: it.origin is None or it.origin.is_passed_here())
+        await self.keep_unsaved(step)
+
+    async def keep_unsaved(self, step: OpenStep) -> None:
+        """Stores the errors that the function may act on. It also precedes a suspension, once no step is open."""
+        with self._lock:
+            for result in self._unsaved:
+                if result.tentative and not result.tentative.is_put:
+                    result.tentative.put()
+                    result.tentative.is_put = True
+                    self._passed += 1
+
         if self._flushed < (passed := self._passed):
             await step.offload(self.values.flush)
             self._flushed = max(self._flushed, passed)
@@ -179,13 +202,6 @@ class Steps(ABC):
                     self._passed += result.origin is not None
                 else:
                     self._unsaved.append(result)
-
-    async def keep_unsaved(self, step: OpenStep) -> None:
-        """Precedes a suspension, once no step is open."""
-        if keeps := [it.keep for it in self._unsaved if it.keep]:
-            for keep in keeps:
-                keep()
-            await step.offload(self.values.flush)
 
     def finish(self) -> None:
         """Waits for the steps that outlast the function. They would not be saved, and could overlap their retries."""
@@ -214,10 +230,19 @@ class Steps(ABC):
         """Follows `finish`, with the error that has left the function. Raises `Reject` if no retry could succeed."""
         refusal, self.refusal = self.refusal, None
         if error is not None:
+            self._withdraw_errors({id(it) for it in explicit_causes(error)})
             # The steps of a middleware, or of the next `on_dead` handler, do not go past it.
             self._unsaved = []
         if refusal and refusal is not error:
             raise refusal
+
+    def _withdraw_errors(self, leaving: set[int]) -> None:
+        """Has the retry run the steps whose errors end the attempt. If none does, that error may stand for any."""
+        failed = [it.tentative for it in self._unsaved if it.tentative]
+        for tentative in [it for it in failed if id(it.error) in leaving] or failed:
+            if tentative.is_put:
+                tentative.withdraw()
+                self.values.flushes_at_close = True
 
     def tagged(self, name: str, saved: Any, kind: str) -> Any:
         """Gives a plain value its tag, and checks that a step of this kind can have saved it."""

@@ -143,7 +143,7 @@ class OpenStep:
         saved = self.steps.tagged(self.name, await self.read(self.name), kind)
         earlier = None
         if saved is not MISSING and self._has_no_result(saved):
-            saved, earlier = MISSING, saved.get("order" if saved["$step"] == "error" else "overtaken")
+            saved, earlier = MISSING, saved.get("overtaken")
 
         if saved is MISSING:
             if kind in ("run", "wait"):
@@ -160,8 +160,7 @@ class OpenStep:
         return values.get(name) if values.is_known(name) else await self.offload(values.get, name)
 
     def _has_no_result(self, saved: Any) -> bool:
-        tag = saved.get("$step") if isinstance(saved, dict) else None
-        return saved is MISSING or tag == "open" or (tag == "error" and "tentative" in saved and self.steps.is_retry)
+        return saved is MISSING or (isinstance(saved, dict) and saved.get("$step") == "open")
 
     async def replay(self, saved: dict[str, Any]) -> None:
         """Returns when it is the turn of a saved result."""

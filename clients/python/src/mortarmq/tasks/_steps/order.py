@@ -176,7 +176,10 @@ class Order:
         self.stop_replaying(step)
         await self._hold_overtaken(step)
         await self._wait(step, lambda: _NO_REPLAY if self._replaying else None)
+        self.put_now(step, record, has_failed=has_failed)
 
+    def put_now(self, step: "OpenStep", record: dict[str, Any] | None, *, has_failed: bool = False) -> None:
+        """As `place`, without waiting for the results that come first."""
         with self._lock:
             if record is None:
                 self.give_up_result(step)

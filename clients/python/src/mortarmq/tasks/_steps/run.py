@@ -16,6 +16,7 @@ from .._codec import Converter
 from .._runner.chain import running_job
 from .._runner.execution import current_execution
 from ..middleware import Middleware, RunningJob, provided_parameters
+from .base import Tentative
 from .cancels import saving_cancel, wait_for_cancel
 from .errors import cannot_restore, encode_error, restore_error
 from .open_step import AsyncStep, Ending, OpenStep, inside_run
@@ -56,10 +57,10 @@ async def fail(step: OpenStep, error: Exception) -> Ending:
 
     await steps.order.place(step, None, has_failed=True)
     await steps.order.take_turn(step)
-    return _defer(step, error, record)
+    return _defer(step, error, record, is_put=False)
 
 
-def _defer(step: OpenStep, error: Exception, record: dict[str, Any]) -> Ending:
+def _defer(step: OpenStep, error: Exception, record: dict[str, Any], *, is_put: bool) -> Ending:
     steps = step.steps
 
     def put_as(form: dict[str, Any]) -> None:
@@ -80,7 +81,10 @@ def _defer(step: OpenStep, error: Exception, record: dict[str, Any]) -> Ending:
         with suppress(Reject):
             put_as(record | {"tentative": True})
 
-    steps.save_later(step.name, put, error, keep=keep)
+    def withdraw() -> None:
+        steps.put(step.name, {"$step": "open"} | ({"overtaken": step.position} if step.position else {}))
+
+    steps.save_later(step.name, put, error, tentative=Tentative(error, keep, withdraw, is_put))
     return Ending(error=error)
 
 
@@ -88,7 +92,7 @@ async def replay_error(step: OpenStep, saved: dict[str, Any]) -> Ending:
     error = restore_error(step.name, saved)
     await step.replay(saved)
     if saved.pop("tentative", False):
-        return _defer(step, error, saved)
+        return _defer(step, error, saved, is_put=True)
     step.steps.saved_errors[id(error)] = (step.name, error)
     return Ending(error=error)
 
@@ -128,7 +132,13 @@ async def _call_and_save(
     # Many connections begin their transaction only at the first statement.
     check_no_transaction(step.name)
 
-    await steps.order.place(step, {"$step": "value", "value": value})
+    try:
+        await steps.order.place(step, {"$step": "value", "value": value})
+    except asyncio.CancelledError:
+        # The work is done, so a retry must not repeat it.
+        steps.order.put_now(step, {"$step": "value", "value": value})
+        steps.values.flushes_at_close = True
+        raise
     await step.offload(steps.values.flush)
     await steps.order.take_turn(step)
     return Ending(value)

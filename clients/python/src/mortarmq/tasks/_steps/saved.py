@@ -57,6 +57,8 @@ class Values:
         self._dropped: set[str] = set()
         self._pending: dict[str, _Change] = {}
         """The changes that the next `flush` saves, in their order."""
+        self.flushes_at_close = False
+        """Whether a retry depends on those."""
         self._lock = threading.RLock()
 
     def get(self, name: str) -> Any:
@@ -307,7 +309,9 @@ class SavedValues(Values):
                 self.get(PROGRESS)
             with self._lock:
                 self._release_progress()
-            if PROGRESS in self._pending or (self._is_closed and WAITING_FOR in self._pending):
+            if PROGRESS in self._pending or (
+                self._is_closed and (self.flushes_at_close or WAITING_FOR in self._pending)
+            ):
                 self.flush()
         except (LeaseLostError, Reject):
             # The next step gets the same error.
