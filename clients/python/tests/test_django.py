@@ -4,6 +4,7 @@ import logging
 import os
 import subprocess
 import sys
+import textwrap
 import time
 from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
@@ -359,8 +360,24 @@ class TestIdempotent:
 
         jobs = [charge.enqueue(amount) for amount in (1, 1, 2)]
         app.drain()
-        assert Counter(job.result() for job in jobs) == Counter([1, None, 2])
+        assert Counter(job.result() for job in jobs) == Counter([1, 1, 2])
         assert payments.count() == 2
+
+    def test_key_with_other_arguments_is_rejected(self, app, database, payments):
+        @app.task
+        @idempotent(key=lambda order, amount: order, using=database, scope="other arguments")
+        def charge(order: int, amount: int) -> None:
+            payments.create(amount=amount)
+
+        charge.enqueue(1, 10)
+        app.drain()
+        job = charge.enqueue(1, 20)
+        app.drain(raise_errors=False)
+        assert ("other arguments" in job.status()["last_error"], payments.count()) == (True, 1)
+
+    def test_scope_is_required_and_the_error_has_the_former_one(self, database):
+        with pytest.raises(TypeError, match=r'scope="textwrap\.dedent"'):
+            idempotent(key=str, using=database)(textwrap.dedent)
 
     def test_concurrent_calls(self, once, payments):
         charge = once(lambda amount: payments.create(amount=amount))
@@ -374,7 +391,7 @@ class TestIdempotent:
         assert sorted(payments.values_list("amount", flat=True)) == list(range(10))
 
     def test_handler_of_a_plain_worker(self, database, payments, mortarmq_client):
-        @idempotent(key=lambda message: message.id, using=database)
+        @idempotent(key=lambda message: message.id, using=database, scope="handler")
         def charge(message):
             payments.create(amount=message.json())
 

@@ -10,7 +10,7 @@ from typing import Any
 from ._consumer.handler import IdempotentCall, mark_outage
 from ._database import check_finished
 from ._database.decorator import BusinessKey, Decorator, IdempotentFunction, check_key
-from ._database.table import CREATE_IN_SQLITE, READ_OUTCOME, RECORD, STORE_OUTCOME
+from ._database.table import CREATE_IN_SQLITE, READ_OUTCOME, RECORD, STORE_OUTCOME, add_columns_in_sqlite
 from .message import log
 
 _RECORD, _READ_OUTCOME, _STORE_OUTCOME = (it.replace("%s", "?") for it in (RECORD, READ_OUTCOME, STORE_OUTCOME))
@@ -55,7 +55,7 @@ def idempotent(
                 _begin(db)
                 db.execute(CREATE_IN_SQLITE)
                 if call.task:
-                    _add_columns(db)
+                    add_columns_in_sqlite(db)
                 if not db.execute(_RECORD, call.record).rowcount:
                     return call.replay(_read_outcome(db, call.record)) if call.task else None
 
@@ -71,14 +71,6 @@ def idempotent(
         return function.describe(handler)
 
     return decorate
-
-
-def _add_columns(db: sqlite3.Connection) -> None:
-    """A table that 0.5.0 has created lacks those for tasks."""
-    columns = [it[0] for it in db.execute("SELECT * FROM _mortarmq_handled LIMIT 0").description]
-    for name in ("digest", "result"):
-        if name not in columns:
-            db.execute(f"ALTER TABLE _mortarmq_handled ADD COLUMN {name} TEXT")
 
 
 def _read_outcome(db: sqlite3.Connection, record: tuple[str, str]) -> Any:

@@ -77,10 +77,7 @@ class Call(NamedTuple):
     def replay(self, row: tuple[str | None, str | None] | None) -> object:
         """Returns the result of the call that has recorded the key, given the row from `READ_OUTCOME`."""
         assert self.task is not None
-        digest, text = row or (None, None)
-        if digest not in (None, self.digest):
-            problem = f"the key {self.record[1]!r} has already taken effect with other arguments"
-            raise Reject(f"{self.task.name}: {problem}; use another key, or remove arguments that vary, such as times")
+        text = first_result(self.task.name, self.record, self.digest, row)
         return None if text is None else self.task.codec.decode_result(json.loads(text))
 
 
@@ -131,7 +128,7 @@ class IdempotentFunction:
 
         # Only a message shows which scope its handler's keys have had.
         if self._scope is None:
-            raise SetupError(_scope_problem(f"{message.topic}/{message.group}"))
+            raise SetupError(scope_problem(f"{message.topic}/{message.group}"))
         return Call(message, (self._scope, key_text(self._key(message))), functools.partial(self._function, message))
 
     def _apply(self, bound: inspect.BoundArguments, db: object) -> Any:
@@ -149,11 +146,22 @@ class IdempotentFunction:
         if all(it.kind is it.POSITIONAL_OR_KEYWORD for it in parameters):
             check_callable(f"{name}: key", self._key, *(it.name for it in parameters))
         if self._scope is None:
-            raise TypeError(f"{name}: {_scope_problem(f'{name}/default')}")
+            raise TypeError(f"{name}: {scope_problem(f'{name}/default')}")
         self._task = self._task or task
 
 
-def _scope_problem(former: str) -> str:
+def first_result(
+    name: str, record: tuple[str, str], digest: str, row: tuple[str | None, str | None] | None
+) -> str | None:
+    """The JSON in a row from `READ_OUTCOME`. It answers only a call with the same arguments."""
+    first_digest, text = row or (None, None)
+    if first_digest not in (None, digest):
+        problem = f"the key {record[1]!r} has already taken effect with other arguments"
+        raise Reject(f"{name}: {problem}; use another key, or remove arguments that vary, such as times")
+    return text
+
+
+def scope_problem(former: str) -> str:
     return f'idempotent needs a scope that never changes; to keep any keys that are recorded, write `scope="{former}"`'
 
 

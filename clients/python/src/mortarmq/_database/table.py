@@ -1,5 +1,10 @@
 """The statements for the table `_mortarmq_handled`."""
 
+from typing import TYPE_CHECKING
+
+if TYPE_CHECKING:
+    import sqlite3
+
 CREATE_IN_SQLITE = """
 CREATE TABLE IF NOT EXISTS _mortarmq_handled (
     scope TEXT NOT NULL,
@@ -51,3 +56,11 @@ END $$
 """
 READ_OUTCOME = "SELECT digest, result FROM _mortarmq_handled WHERE scope = %s AND key = %s"
 STORE_OUTCOME = "UPDATE _mortarmq_handled SET digest = %s, result = %s WHERE scope = %s AND key = %s"
+
+
+def add_columns_in_sqlite(db: "sqlite3.Connection") -> None:
+    """A table that 0.5.0 has created lacks those for tasks."""
+    columns = [it[0] for it in db.execute("SELECT * FROM _mortarmq_handled LIMIT 0").description]
+    for name in ("digest", "result"):
+        if name not in columns:
+            db.execute(f"ALTER TABLE _mortarmq_handled ADD COLUMN {name} TEXT")

@@ -2,19 +2,33 @@
 
 import functools
 import inspect
-from collections.abc import Callable, Iterator
-from contextlib import ExitStack, contextmanager
-from typing import Any, ParamSpec, TypeVar
+import json
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import ExitStack, contextmanager, suppress
+from typing import Any, ParamSpec, TypeVar, cast
 from uuid import UUID
 
+from django.core.serializers.json import DjangoJSONEncoder
 from django.db import DEFAULT_DB_ALIAS, InterfaceError, NotSupportedError, OperationalError, connections, transaction
 from django.db.backends.base.base import BaseDatabaseWrapper
 
 from .._consumer.handler import MAY_SKIP, IdempotentCall, mark_outage
 from .._database import check_finished, key_text
+from .._database.decorator import first_result, scope_problem
 from .._database.sql import find_transaction_control
-from .._database.table import CREATE_IN_POSTGRES, CREATE_IN_SQLITE, MAKE_DURABLE_IN_POSTGRES, RECORD
+from .._database.table import (
+    ADD_COLUMNS_IN_POSTGRES,
+    CREATE_IN_POSTGRES,
+    CREATE_IN_SQLITE,
+    MAKE_DURABLE_IN_POSTGRES,
+    READ_OUTCOME,
+    RECORD,
+    STORE_OUTCOME,
+    add_columns_in_sqlite,
+)
 from ..tasks import current_job
+from ..tasks._codec import result_converter
+from ..tasks._key import derive_key
 
 P = ParamSpec("P")
 R = TypeVar("R")
@@ -28,11 +42,12 @@ def idempotent(
     """Decorates a task or a handler, so that its writes through the ORM take effect once per business key.
 
     The function runs inside `transaction.atomic`, which also records the key in the table `_mortarmq_handled`. If the
-    key is already there, the function is skipped, and the call returns `None`.
+    key is already there, the function is skipped. In a job, the call then returns the first result, or is rejected if
+    its arguments differ. Elsewhere it returns `None`.
 
     Args:
         key: Gets the arguments of the function, and returns the business key, such as a payment id.
-        scope: Functions with the same scope share their keys. Defaults to the function's module and name.
+        scope: Is required. Functions with the same scope share their keys, so changing it forgets them.
         using: The alias of the database.
     """
 
@@ -40,21 +55,25 @@ def idempotent(
         if inspect.iscoroutinefunction(function):
             raise TypeError("idempotent needs a plain function, because Django has no asynchronous transactions")
         signature = inspect.signature(function)
-        own_scope = f"{function.__module__}.{function.__qualname__}" if scope is None else scope
+        if scope is None:
+            raise TypeError(scope_problem(f"{function.__module__}.{function.__qualname__}"))
 
         @functools.wraps(function)
         def apply_once(*args: P.args, **kwargs: P.kwargs) -> R | None:
             # A task is called with keywords, and `key` may name its parameters differently.
             call = signature.bind(*args, **kwargs)
+            digest = _digest(call.arguments) if current_job() else None
             call.apply_defaults()
-            record = (own_scope, key_text(key(*call.args, **call.kwargs)))
+            record = (scope, key_text(key(*call.args, **call.kwargs)))
 
             connection = connections[using]
             with ExitStack() as stack:
-                if not _begin(stack, connection, record):
-                    return None
+                if not _begin(stack, connection, record, has_outcome=bool(digest)):
+                    return _replay(connection, record, digest, function) if digest else None
                 with _confined_to_transaction(connection), IdempotentCall():
                     check_finished(current_job(), result := function(*args, **kwargs))
+                if digest:
+                    _execute(connection, STORE_OUTCOME, (digest, _encode(result, function), *record))
                 return result
 
         setattr(apply_once, MAY_SKIP, True)
@@ -63,7 +82,32 @@ def idempotent(
     return decorate
 
 
-def _begin(stack: ExitStack, connection: BaseDatabaseWrapper, record: tuple[str, str]) -> bool:
+def _digest(arguments: Mapping[str, object]) -> str:
+    """Leaves out the values without a JSON form, such as Django's `context`."""
+    plain = {}
+    for name, value in arguments.items():
+        with suppress(TypeError, ValueError):
+            plain[name] = json.loads(json.dumps(value, cls=DjangoJSONEncoder, allow_nan=False))
+    return derive_key("", plain)
+
+
+def _encode(result: object, function: Callable[..., object]) -> str | None:
+    """A result without a JSON form does not fail its job, so it must not undo the effect."""
+    with suppress(TypeError, ValueError):
+        return json.dumps(result_converter(function, "the result").encode(result))
+    return None
+
+
+def _replay(
+    connection: BaseDatabaseWrapper, record: tuple[str, str], digest: str, function: Callable[..., R]
+) -> R | None:
+    with connection.cursor() as cursor:
+        cursor.execute(READ_OUTCOME, record)
+        text = first_result(function.__name__, record, digest, cursor.fetchone())
+    return None if text is None else cast(R, result_converter(function, "the result").decode(json.loads(text)))
+
+
+def _begin(stack: ExitStack, connection: BaseDatabaseWrapper, record: tuple[str, str], *, has_outcome: bool) -> bool:
     """Begins a transaction that ends with `stack`, and records the key in it. Returns false if the key was there."""
     if connection.vendor not in _CREATE:
         raise NotSupportedError(f"idempotent supports SQLite and PostgreSQL, not {connection.display_name}")
@@ -71,6 +115,8 @@ def _begin(stack: ExitStack, connection: BaseDatabaseWrapper, record: tuple[str,
     try:
         # SQLite waits for its write lock only if the first statement of the transaction writes.
         _execute(connection, _CREATE[connection.vendor])
+        if has_outcome:
+            _add_columns(connection)
         if connection.vendor == "sqlite" and not connection.in_atomic_block:
             stack.enter_context(_fully_synchronous(connection))
 
@@ -83,6 +129,13 @@ def _begin(stack: ExitStack, connection: BaseDatabaseWrapper, record: tuple[str,
         if not connection.in_atomic_block:
             connection.close_if_unusable_or_obsolete()
         raise
+
+
+def _add_columns(connection: BaseDatabaseWrapper) -> None:
+    if connection.vendor == "sqlite":
+        add_columns_in_sqlite(connection.connection)
+    else:
+        _execute(connection, ADD_COLUMNS_IN_POSTGRES)
 
 
 @contextmanager
@@ -121,6 +174,6 @@ def _confined_to_transaction(connection: BaseDatabaseWrapper) -> Iterator[None]:
         _execute(connection, MAKE_DURABLE_IN_POSTGRES)
 
 
-def _execute(connection: BaseDatabaseWrapper, sql: str) -> None:
+def _execute(connection: BaseDatabaseWrapper, sql: str, parameters: Sequence[object] | None = None) -> None:
     with connection.cursor() as cursor:
-        cursor.execute(sql)
+        cursor.execute(sql, parameters)
