@@ -213,6 +213,9 @@ fn p1_a_second_shard_survives_kills_and_a_lost_replica_under_load() {
 fn p12_a_shard_without_a_majority_stops_only_its_own_topics() {
     let mut machines = Machines::with_two_shards();
     machines.nodes[0].rows(&["topics", "create", "new"]);
+    // Without shard 0, a node that restarts knows only the topics that it has saved.
+    let has_topic = |tables: Vec<u8>| tables.windows(3).any(|name| name == b"new");
+    wait_for(LONG, || std::fs::read(machines.data(3).join("tables")).is_ok_and(has_topic).then_some(()));
     machines.kill(&[3, 4]);
     machines.wait_until_degraded(0, "shard 1 has no leader");
     let has_leader = |shard| machines.nodes[0].metric(&format!(r#"mortarmq_shard_has_leader{{shard="{shard}"}}"#));
