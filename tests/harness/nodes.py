@@ -70,6 +70,8 @@ def _claim_ports() -> Iterator[int]:
 
 
 _PORTS = _claim_ports()
+_INPUT, _ = os.pipe()
+"""It ends with this process, and so do the nodes."""
 
 
 def free_port() -> int:
@@ -105,8 +107,8 @@ class Node:
     def start(self) -> None:
         self.config_file.write_text(json.dumps(self.config))
         with (self.directory / "log").open("ab") as log:
-            command = [*self.prefix, self.binary, "serve", "--config", str(self.config_file)]
-            self.process = subprocess.Popen(command, env=_environment(), stdout=log, stderr=log)
+            command = [*self.prefix, self.binary, "serve", "--stop-on-eof", "--config", str(self.config_file)]
+            self.process = subprocess.Popen(command, env=_environment(), stdin=_INPUT, stdout=log, stderr=log)
 
     def send_signal(self, number: signal.Signals) -> None:
         assert self.process

@@ -3,9 +3,9 @@
 pub(crate) mod certificates;
 mod cluster;
 
-use std::fs::OpenOptions;
+use std::fs::{DirBuilder, OpenOptions};
 use std::io::{ErrorKind, Write};
-use std::os::unix::fs::OpenOptionsExt;
+use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
 use self::certificates::{CA_FILE, CERTIFICATE_FILE, KEY_FILE};
@@ -72,6 +72,7 @@ pub(crate) fn run(args: &Args) -> Result<(), Failure> {
         files.push((beside(KEY_FILE), issued.key, SECRET));
     }
     write_all(&files)?;
+    make_directory(&beside(DATA_DIR))?;
     let Credentials { admin, app, user } = drawn;
     let text = format!(
         "wrote   {file}, and next to it {CA_FILE}, {CERTIFICATE_FILE}, {KEY_FILE}\n\
@@ -145,6 +146,13 @@ fn write_new(path: &Path, text: &str, mode: u32) -> Result<(), Failure> {
     })
 }
 
+/// Creates a directory that only its owner can read, unless it exists.
+fn make_directory(path: &Path) -> Result<(), Failure> {
+    DirBuilder::new().recursive(true).mode(0o700).create(path).map_err(|error| {
+        Failure::local(format!("cannot create {}: {error}", path.display()), "choose a file in a writable directory")
+    })
+}
+
 fn cannot_write(path: &Path, error: &std::io::Error) -> Failure {
     Failure::local(format!("cannot write {}: {error}", path.display()), "choose a file in a writable directory")
 }
@@ -156,8 +164,8 @@ fn configuration(drawn: &Credentials, listen: &Listen<'_>, more: &str) -> String
          # For all keys and their defaults, see: mortarmq serve --help\n\
          # Relative paths start at the directory of this file.\n\
          \n\
-         # Directory for all of the node's data.\n\
-         data_dir = \"./data\"\n\
+         # Directory for all of the node's data. The node does not start without it.\n\
+         data_dir = \"./{DATA_DIR}\"\n\
          \n\
          # Address for wire protocol clients.\n\
          listen_client = \"{any}:7188\"\n\
@@ -194,6 +202,7 @@ fn configuration(drawn: &Credentials, listen: &Listen<'_>, more: &str) -> String
     )
 }
 
+const DATA_DIR: &str = "data";
 /// The name of the root user.
 const USER: &str = "admin";
 const PUBLIC: u32 = 0o644;

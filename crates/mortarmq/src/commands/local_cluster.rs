@@ -133,6 +133,8 @@ async fn supervise(
         let mut child = spawn(&file, &log)?;
         let pid = child.id().unwrap_or_default();
         note(format_args!("{name} has pid {pid}"));
+        // Waiting for the child would close its input, and so stop it.
+        let _input = child.stdin.take();
         let mut lines = BufReader::new(child.stdout.take().expect("stdout is piped")).lines();
         let running = async {
             while let Ok(Some(line)) = lines.next_line().await {
@@ -165,8 +167,8 @@ async fn supervise(
 fn spawn(file: &Path, log: &Path) -> Result<Child, Failure> {
     let log = File::options().create(true).append(true).open(log).map_err(|error| failed(&error))?;
     let mut command = Command::from(command(child::binary()?));
-    command.args(["serve", "--config"]).arg(file).arg("--data-dir").arg(file.with_extension(""));
-    command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(log);
+    command.args(["serve", "--stop-on-eof", "--config"]).arg(file).arg("--data-dir").arg(file.with_extension(""));
+    command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(log);
     // In its own process group, a node does not get the terminal's Ctrl-C. Our SIGTERM would then be a second signal.
     command.process_group(0).spawn().map_err(|error| failed(&error))
 }

@@ -2,6 +2,7 @@
 
 mod banner;
 mod curl;
+mod data_dir;
 mod flags;
 mod logs;
 mod reload;
@@ -24,6 +25,8 @@ use crate::session::Stop;
 /// Configuration comes from the file, then the environment (MORTARMQ_ plus the key in upper case), then the flags;
 /// later sources win. Sizes and durations take units, such as 64MiB and 30s. Relative paths in the file start at its
 /// directory. Initial values apply only to a new cluster; change them later with `mortarmq defaults set`.
+///
+/// The data directory must not be in memory, and with a configuration file it must exist. --dev and --stop-on-eof allow both.
 ///
 /// SIGTERM or Ctrl-C stops the node gracefully, and a second signal stops it at once without losing acknowledged data.
 /// SIGHUP reloads the tokens, the users, the peers and the TLS files.
@@ -71,7 +74,9 @@ fn configure_and_serve(args: Args) -> Result<(), Failure> {
         config.offer_management();
     }
     let reread = || try_load(file.as_deref(), flags.given.clone()).map(|(config, _)| config);
-    serve(&config, &origins, &reread, stop_on_eof).map_err(|failure| match config.log_format {
+    let is_temporary = dev || stop_on_eof;
+    let checked = if is_temporary { Ok(()) } else { data_dir::check(&config.data_dir, file.is_some()) };
+    checked.and_then(|()| serve(&config, &origins, &reread, stop_on_eof)).map_err(|failure| match config.log_format {
         // Keep stderr valid JSON lines, even for a failed start.
         "json" => failure.logged(),
         _ => failure,

@@ -75,7 +75,7 @@ fn a_stop_answers_the_http_request_in_progress_and_closes_idle_connections() {
 #[test]
 fn the_end_of_its_input_stops_a_node_only_on_request() {
     for flags in [&["--stop-on-eof"][..], &[]] {
-        let folder = tempfile::tempdir().expect("a folder");
+        let folder = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("a folder");
         let mut serve = mortarmq();
         serve.arg("serve").args(flags).arg("--data-dir").arg(folder.path().join("data"));
         serve.args(["client", "admin", "http"].map(|name| format!("--listen-{name}=127.0.0.1:0")));
@@ -121,7 +121,7 @@ fn a_node_serves_and_exits_when_its_output_is_closed_full_or_stalled() {
     let full = File::options().write(true).open("/dev/full").expect("a device that is always full").into();
     let (_reader, stalled) = stalled_pipe();
     for output in [closed, full, stalled] {
-        let folder = tempfile::tempdir().expect("a folder");
+        let folder = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("a folder");
         let [client, admin] = [(); 2].map(|()| format!("127.0.0.1:{}", free_port()));
         let serve = || {
             let mut command = mortarmq();

@@ -97,9 +97,14 @@ impl Node {
         self.process = None;
 
         let mut serve = command(&self.program[0]);
-        serve.args(&self.program[1..]).arg("serve").args(&self.flags).arg("--data-dir").arg(&self.data_dir);
+        serve
+            .args(&self.program[1..])
+            .args(["serve", "--stop-on-eof"])
+            .args(&self.flags)
+            .arg("--data-dir")
+            .arg(&self.data_dir);
         serve.args(["--listen-client", &self.listen.client, "--listen-admin", &self.listen.admin]);
-        serve.envs(&self.environment).stdin(Stdio::null());
+        serve.envs(&self.environment).stdin(Stdio::piped());
 
         self.process = Some(Process::spawn(serve, self.log.clone(), self.grace_period)?);
         Ok(())

@@ -2,11 +2,12 @@
 
 use std::io::Write;
 use std::net::{IpAddr, Ipv6Addr};
-use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
 use super::certificates::{self, CA_FILE, CERTIFICATE_FILE, KEY_FILE};
-use super::{Args, Credentials, Listen, PUBLIC, SECRET, USER, absolute, configuration, write_all};
+use super::{
+    Args, Credentials, DATA_DIR, Listen, PUBLIC, SECRET, USER, absolute, configuration, make_directory, write_all,
+};
 use crate::errors::Failure;
 use crate::output::shell_word;
 use crate::tokens::random_text;
@@ -30,12 +31,13 @@ pub(super) fn run(args: &Args) -> Result<(), Failure> {
         files.push((folder.join(KEY_FILE), issued.key, SECRET));
     }
     let folders: Vec<PathBuf> = (0..hosts.len()).map(|node| folder(&args.file, node)).collect();
-    make_all(&folders)?;
+    folders.iter().try_for_each(|folder| make_directory(folder))?;
     if let Err(failure) = write_all(&files) {
         // Only empty directories are removed, so existing files stay.
         folders.iter().for_each(|folder| drop(std::fs::remove_dir(folder)));
         return Err(failure);
     }
+    folders.iter().try_for_each(|folder| make_directory(&folder.join(DATA_DIR)))?;
     tell(&hosts, &folders, &name, &drawn)
 }
 
@@ -130,19 +132,6 @@ fn is_ipv6(host: &str) -> bool {
 
 fn folder(file: &Path, node: usize) -> PathBuf {
     file.with_file_name(format!("node{node}"))
-}
-
-/// Creates the directories that do not exist.
-fn make_all(folders: &[PathBuf]) -> Result<(), Failure> {
-    for folder in folders {
-        std::fs::DirBuilder::new().recursive(true).mode(0o700).create(folder).map_err(|error| {
-            Failure::local(
-                format!("cannot create {}: {error}", folder.display()),
-                "choose a file in a writable directory",
-            )
-        })?;
-    }
-    Ok(())
 }
 
 /// The maximum size of a cluster.

@@ -30,6 +30,11 @@ impl Drop for Started {
     }
 }
 
+/// The system's temporary directory can be in memory, where a node does not start.
+fn on_disk() -> tempfile::TempDir {
+    tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap()
+}
+
 /// `serve` in a directory, with its addresses in the environment.
 fn serve(dir: &Path, admin: &str) -> Command {
     let mut command = mortarmq();
@@ -41,7 +46,7 @@ fn serve(dir: &Path, admin: &str) -> Command {
 
 #[test]
 fn a_port_in_use_fails_the_start_before_anything_is_written() {
-    let (folder, taken) = (tempfile::tempdir().unwrap(), TcpListener::bind("127.0.0.1:0").unwrap());
+    let (folder, taken) = (on_disk(), TcpListener::bind("127.0.0.1:0").unwrap());
     let done = Done::of(
         serve(folder.path(), &taken.local_addr().unwrap().to_string()).stderr(Stdio::piped()).output().unwrap(),
     );
@@ -52,7 +57,7 @@ fn a_port_in_use_fails_the_start_before_anything_is_written() {
 #[test]
 fn the_default_http_port_in_use_fails_the_start() {
     // If this fails, another program has the port.
-    let (folder, _taken) = (tempfile::tempdir().unwrap(), TcpListener::bind("127.0.0.1:7191"));
+    let (folder, _taken) = (on_disk(), TcpListener::bind("127.0.0.1:7191"));
     let mut command = serve(folder.path(), "127.0.0.1:0");
     command.env_remove("MORTARMQ_LISTEN_HTTP").arg("--stop-on-eof").stdin(Stdio::piped()).stderr(Stdio::piped());
 
@@ -63,8 +68,22 @@ fn the_default_http_port_in_use_fails_the_start() {
 }
 
 #[test]
+#[cfg(target_os = "linux")]
+fn p1_a_lasting_node_refuses_a_directory_that_is_missing_or_in_memory() {
+    let folder = tempfile::tempdir_in("/dev/shm").unwrap();
+    let [file, data] = ["mortarmq.toml", "data"].map(|name| folder.path().join(name).to_str().unwrap().to_owned());
+    assert_eq!(run(&["init", &file]).code, Some(0));
+    std::fs::remove_dir(&data).unwrap();
+
+    for (flag, path, cause) in [("--config", &file, "does not exist"), ("--data-dir", &data, "is on tmpfs")] {
+        let done = run(&["serve", flag, path]);
+        assert!(done.code == Some(1) && done.stderr.contains(cause), "{done:?}");
+    }
+}
+
+#[test]
 fn data_in_the_working_directory_gives_a_warning() {
-    let folder = tempfile::tempdir().unwrap();
+    let folder = on_disk();
     let dir = folder.path();
     drop(Started::of(&mut serve(dir, "127.0.0.1:0")));
     std::fs::create_dir(dir.join("new")).unwrap();
@@ -95,7 +114,7 @@ fn dev_keeps_a_loopback_address_from_the_environment_and_systemd_is_notified() {
 
 #[test]
 fn the_files_of_init_can_be_moved_and_the_health_check_needs_no_ca() {
-    let (folder, admin) = (tempfile::tempdir().unwrap(), format!("127.0.0.1:{}", free_port()));
+    let (folder, admin) = (on_disk(), format!("127.0.0.1:{}", free_port()));
     let path = |name| folder.path().join(name);
     std::fs::create_dir(path("made")).unwrap();
     assert_eq!(run(&["init", path("made/mortarmq.toml").to_str().unwrap()]).code, Some(0));
@@ -119,7 +138,7 @@ fn the_files_of_init_can_be_moved_and_the_health_check_needs_no_ca() {
 
 #[test]
 fn an_anonymous_node_warns_and_serves_the_hosts_that_cannot_be_rebound() {
-    let folder = tempfile::tempdir().unwrap();
+    let folder = on_disk();
     let broker = Broker::start_with(&folder.path().join("data"), &["--allow-anonymous"]);
     assert!(
         broker.log_since_start().contains("NO AUTHENTICATION") && broker.banner().concat().contains("OPEN: anyone")
@@ -135,7 +154,7 @@ fn an_anonymous_node_warns_and_serves_the_hosts_that_cannot_be_rebound() {
 #[test]
 #[ignore = "slow"]
 fn a_local_cluster_survives_a_killed_node_and_keeps_its_data() {
-    let folder = tempfile::tempdir().unwrap();
+    let folder = on_disk();
     let mut ports = Reservation::default();
     let offsets = || (0..3).flat_map(|node| 100 * node..100 * node + 4).skip(1);
     let port =
