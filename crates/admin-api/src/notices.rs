@@ -12,6 +12,17 @@ pub struct Notice {
     pub level: NoticeLevel,
     /// The line, without the topic.
     pub text: String,
+    /// Set if a limit that the task declares is not in force, so that its jobs could run too often, too early or side by side.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub lacks_limit: bool,
+}
+
+impl Notice {
+    /// A notice that needs no reaction from the worker.
+    #[must_use]
+    pub fn new(topic: &str, level: NoticeLevel, text: String) -> Self {
+        Self { topic: topic.to_owned(), level, text, lacks_limit: false }
+    }
 }
 
 /// The level at which a worker logs a notice.

@@ -13,6 +13,7 @@ use mortarmq_calls::{
 };
 use mortarmq_shard::Catalog;
 use mortarmq_shard::command::Editor;
+use mortarmq_shard::declaration::Declaration;
 use mortarmq_shard::names::check_name;
 use mortarmq_shard::recurring::Timing;
 use mortarmq_types::{ShardId, TopicIncarnation};
@@ -33,6 +34,8 @@ use crate::work::{OfferedTopics, within_patience};
 pub struct AppDeclaration<'a> {
     /// The name of the app, if it has one.
     pub app: Option<&'a str>,
+    /// See [`Declaration::origin`].
+    pub origin: &'a str,
     /// Identifies one run of the worker.
     pub worker: &'a str,
     /// The name under which the worker receives jobs.
@@ -126,13 +129,14 @@ impl AppDeclaration<'_> {
     fn check(&self) -> Result<(), Failure> {
         let is_line = |text: &str, most: usize| text.len() <= most && !text.contains(char::is_control);
         let topics: BTreeSet<_> = self.tasks.iter().map(|task| task.topic.to_lowercase()).collect();
+        let mut sources = self.tasks.iter().map(|task| task.source.as_str()).chain([self.origin]);
 
         let problem = if let Some(Err(error)) = self.app.map(check_name) {
             format!("invalid app name: {error}")
         } else if self.worker.is_empty() || !is_line(self.worker, WORKER_BYTES_MAX) {
             format!("worker must have 1 to {WORKER_BYTES_MAX} bytes, and no control character")
-        } else if !self.tasks.iter().all(|task| is_line(&task.source, SOURCE_BYTES_MAX)) {
-            format!("a source must have at most {SOURCE_BYTES_MAX} bytes, and no control character")
+        } else if !sources.all(|source| is_line(source, SOURCE_BYTES_MAX)) {
+            format!("a source or origin must have at most {SOURCE_BYTES_MAX} bytes, and no control character")
         } else if topics.is_empty() || topics.len() < self.tasks.len() {
             "tasks must name at least one topic, and each only once, whatever its case".to_owned()
         } else if self.skips_schedules && self.tasks.iter().any(|task| task.schedule.is_some()) {
@@ -163,8 +167,11 @@ impl Round<'_> {
             return parts;
         }
 
-        // Keeping a schedule needs no grant, because a worker may have grants only for the tasks that it serves.
-        for listing in self.app.other_tasks.iter().filter_map(|name| self.catalog().topic(name)) {
+        // A worker may have grants only for the tasks that it serves, so one in the same app is enough to keep a schedule.
+        let served = parts.values().flat_map(|part| part.requests.values());
+        let prefixes: BTreeSet<_> = served.map(|request| self.prefix_of(&request.topic).to_owned()).collect();
+        let others = self.app.other_tasks.iter().filter(|name| prefixes.contains(self.prefix_of(name)));
+        for listing in others.filter_map(|name| self.catalog().topic(name)) {
             parts.entry(self.topics.shard_of(listing.id)).or_default().heartbeat.other_tasks.push(listing.id);
         }
 
@@ -213,6 +220,7 @@ impl Round<'_> {
     async fn send_heartbeat(&self, shard: ShardId, mut heartbeat: WorkerHeartbeat) -> Result<HeartbeatReply, Failure> {
         self.app.worker.clone_into(&mut heartbeat.worker);
         self.app.app.unwrap_or_default().clone_into(&mut heartbeat.app);
+        self.app.origin.clone_into(&mut heartbeat.origin);
         heartbeat.name = Some(self.app.name.clone());
         heartbeat.slots = self.app.slots;
         heartbeat.is_stopping = self.app.phase == Phase::Stop;
@@ -229,7 +237,7 @@ impl Round<'_> {
             // The search for an occurrence that never comes is too slow for a socket thread, or for the leader's loop.
             let timing = schedule.timing.clone();
             let timing = self.queue.schemas.run(move || checked_timing(timing)).await?;
-            let warning = |text| Notice { topic: request.topic.clone(), level: NoticeLevel::Warning, text };
+            let warning = |text| Notice::new(&request.topic, NoticeLevel::Warning, text);
             notices.extend(timing_warning(&timing).map(warning));
 
             let (listing, values) = (self.queue.listing(&request.topic).await?, vec![schedule.value.clone()]);
@@ -253,7 +261,7 @@ impl Round<'_> {
             Some((timing, message)) => Some(Arc::new(definition(self.caller, with_zone(timing.clone()), message)?)),
             None => None,
         };
-        let (source, settings) = (task.source.clone(), task.settings.clone());
+        let (source, settings) = (Declaration::source_in(self.app.origin, &task.source), task.settings.clone());
         Ok(NewDeclaration { source, settings, schedule, has_on_dead: task.has_on_dead })
     }
 
@@ -271,6 +279,12 @@ impl Round<'_> {
             },
             ..DeclareTask::default()
         }
+    }
+
+    /// The start that the topics of an app share: its name, or else the first part of theirs, as in Django.
+    fn prefix_of<'t>(&self, topic: &'t str) -> &'t str {
+        let of_app = self.app.app.filter(|app| topic.strip_prefix(app).is_some_and(|rest| rest.starts_with('.')));
+        &topic[..of_app.map(str::len).or_else(|| topic.find('.')).unwrap_or(0)]
     }
 
     const fn removes_orphans(&self) -> bool {

@@ -28,7 +28,7 @@ pub struct Declaration {
     pub id: u64,
     /// The name of its app; empty for none.
     pub app: String,
-    /// Where its code is. It tells apps without a name apart, but only for a warning.
+    /// Where its code is, for a warning. Its [origin](Self::origin) and a line break may come first.
     pub source: String,
     pub settings: SettingsPatch,
     /// The schedule named [`TASK_SCHEDULE`].
@@ -37,6 +37,27 @@ pub struct Declaration {
     pub schema_version: u32,
     /// Whether its workers consume the group [`ON_DEAD_GROUP`] of the dead-letter topic.
     pub has_on_dead: bool,
+}
+
+impl Declaration {
+    /// The text of [`Self::source`]. Neither part has a line break.
+    #[must_use]
+    pub fn source_in(origin: &str, source: &str) -> String {
+        if origin.is_empty() { source.to_owned() } else { format!("{origin}\n{source}") }
+    }
+
+    /// The program that has declared it: the entry module of an app with a name, or else the app's directory. It is empty if the
+    /// worker has not said.
+    #[must_use]
+    pub fn origin(&self) -> &str {
+        self.source.split_once('\n').map_or("", |(origin, _)| origin)
+    }
+
+    /// [`Self::source`] without the origin.
+    #[must_use]
+    pub fn code(&self) -> &str {
+        self.source.split_once('\n').map_or(&self.source, |(_, code)| code)
+    }
 }
 
 impl Declarations {
@@ -106,6 +127,17 @@ pub const TASK_SETTINGS: [Setting; 11] = [
     Setting::RateIntervalMs,
     Setting::MaxLeases,
     Setting::Fair,
+    Setting::MaxLeasesPerKey,
+    Setting::KeyIntervalMs,
+];
+
+/// Those without which a job could run too often, too early, or beside another.
+pub const TASK_LIMITS: [Setting; 7] = [
+    Setting::MaxAttempts,
+    Setting::Order,
+    Setting::RateLimit,
+    Setting::RateIntervalMs,
+    Setting::MaxLeases,
     Setting::MaxLeasesPerKey,
     Setting::KeyIntervalMs,
 ];

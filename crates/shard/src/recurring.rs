@@ -207,7 +207,10 @@ impl RecurringMessages {
 
 impl State {
     /// Checks that a schedule can be added or replaced within the limits.
-    pub(crate) fn check_schedule_room(&self, new: &Recurring) -> Result<(), Refusal> {
+    ///
+    /// # Errors
+    /// The limit that it would exceed.
+    pub fn check_schedule_room(&self, new: &Recurring) -> Result<(), Refusal> {
         let old = self.recurring.get(&new.topic, &new.name);
         let added = usize::from(old.is_none());
         let added_bytes = new.definition.bytes().saturating_sub(old.map_or(0, |old| old.definition.bytes()));

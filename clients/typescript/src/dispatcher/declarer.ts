@@ -18,6 +18,8 @@ import { isOutageOfRoute, isTemporary, type Outcome } from "./route.js";
 /** What the code of a worker declares, under the broker's names. */
 export interface Declaration {
   app?: string;
+  /** Tells this program from others with the same app name, or without one. */
+  origin?: string;
   tasks: TaskDeclaration[];
   /** The tasks that are in the code, but that this worker does not serve. */
   other_tasks: string[];
@@ -37,7 +39,7 @@ export interface TaskDeclaration {
 
 interface Response {
   interval_ms: number;
-  notices?: { topic: string; level: keyof typeof LEVELS; text: string }[];
+  notices?: { topic: string; level: keyof typeof LEVELS; text: string; lacks_limit?: true }[];
   errors?: Refusal[];
 }
 
@@ -150,8 +152,8 @@ export class Declarer {
 
   /** Fails the start if no task is left, and that of a drain, which would wait for such a task for ever. */
   #noteForbidden({ notices = [] }: Response): void {
-    for (const { topic, text } of notices) {
-      if (!LACKS_LIMIT.test(text) || !this.#withLimits.has(topic) || this.#forbidden.has(topic)) continue;
+    for (const { topic, lacks_limit } of notices) {
+      if (!lacks_limit || this.#forbidden.has(topic)) continue;
       this.#forbidden.add(topic);
       this.undeclared.add(topic);
 
@@ -251,8 +253,6 @@ const LIMITS = [
   "rate_limit",
   "rate_interval_ms",
 ];
-/** The broker's notice for a worker that may not apply a limit. It has no code. */
-const LACKS_LIMIT = new RegExp(`^runs without its settings \\((.*; )?(${LIMITS.join("|")}) is `);
 const LEVELS = { info: "info", warning: "warn", error: "error" } as const;
 /** The statuses with which the broker refuses an option or a schedule for good. */
 const INVALID_STATUSES = [400, 409, 413, 422];

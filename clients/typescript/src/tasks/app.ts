@@ -36,7 +36,6 @@ export class App<Provided = object> {
   #client: Client;
   readonly #logger: Logger | undefined;
   readonly #registry: Registry;
-  readonly #isLocalOnly: boolean;
 
   /** Takes a client, or the argument for a new one. By default it uses `MORTARMQ_URL`, or the local node. */
   constructor(client: Client | (ClientOptions & AppOptions) | string | string[] = {}, options: AppOptions = {}) {
@@ -57,8 +56,7 @@ export class App<Provided = object> {
 
     this.#client = client instanceof Client ? client : new Client(client);
     this.#logger = options.logger;
-    this.#registry = new Registry(options.name ?? undefined);
-    this.#isLocalOnly = options.name === undefined;
+    this.#registry = new Registry(options.name);
   }
 
   get name(): string | undefined {
@@ -69,7 +67,7 @@ export class App<Provided = object> {
   get client(): Client {
     const client = redirected(this.#client);
     const nodes = nodesOf(client);
-    return this.#isLocalOnly && !nodes.isPrivate && !nodes.refusal ? refusing(client, NEEDS_NAME) : client;
+    return this.#registry.isLocalOnly && !nodes.isPrivate && !nodes.refusal ? refusing(client, NEEDS_NAME) : client;
   }
 
   set client(client: Client) {

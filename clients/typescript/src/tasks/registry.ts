@@ -13,6 +13,8 @@ export const onDeclare = shared("onDeclare", () => new WeakMap<object, (task: st
 
 export class Registry {
   readonly name: string | undefined;
+  /** Whether the name was omitted, which only one project on a local broker may do. */
+  readonly isLocalOnly: boolean;
   /** By the names of their topics. */
   readonly tasks = new Map<string, Definition>();
   readonly middleware: Middleware[] = [];
@@ -24,12 +26,14 @@ export class Registry {
   /** The jobs that a drain has suspended in a wait, by their ids. A later drain may wake them. */
   readonly waits = new Map<string, { group: string }>();
 
-  constructor(name: unknown) {
+  constructor(given: unknown) {
+    const name = given ?? undefined;
     if (name !== undefined && !(typeof name === "string" && NAME.test(name))) {
       const rule = 'up to 64 letters, digits, "_" and "-", with single dots between them';
       throw new TypeError(`the name of an app must be ${rule}, not ${JSON.stringify(name)}`);
     }
     this.name = name;
+    this.isLocalOnly = given === undefined;
   }
 
   topicOf(task: string): string {

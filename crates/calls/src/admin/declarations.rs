@@ -32,6 +32,9 @@ pub struct WorkerHeartbeat {
     /// The number of jobs that it can run at once.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub slots: Option<u32>,
+    /// The [origin](mortarmq_shard::declaration::Declaration::origin) of its declarations.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub origin: String,
 }
 
 /// A task that a worker serves.
@@ -67,7 +70,7 @@ pub struct DeclareTask {
     /// The schema version that has accepted the message of its schedule.
     pub schema_version: u32,
     pub rights: DeclarerRights,
-    /// Whether the worker is starting, and so overrules an operator in what it declares.
+    /// Whether the worker is starting, and so logs what an operator has changed.
     pub is_starting: bool,
 }
 

@@ -23,6 +23,10 @@ use crate::response::{RouteResult, json};
 struct DeclarationRequest<'a> {
     /// The name of the app, if it has one.
     app: Option<String>,
+    /// In up to 200 bytes, the entry module of an app with a name: its workers remove only the tasks that this module has declared.
+    /// Without a name, the app's directory: a task that another directory has declared is refused.
+    #[serde(default)]
+    origin: String,
     /// A random id of this run of the worker, of up to 64 bytes.
     worker: String,
     phase: WorkerPhase,
@@ -94,11 +98,13 @@ pub(crate) async fn declare(node: Context, body: RawBody, Headers(headers): Head
         return Err(Refusal::parameter("a worker needs a non-empty X-Narad-Client header"));
     }
     let body = body.bytes()?;
-    let DeclarationRequest { app, worker, phase, slots, tasks, other_tasks, skip_schedules } = body::parse(body)?;
+    let DeclarationRequest { app, origin, worker, phase, slots, tasks, other_tasks, skip_schedules } =
+        body::parse(body)?;
 
     let sender = identify_worker("http", &node.caller, &headers, 0);
     let declaration = AppDeclaration {
         app: app.as_deref(),
+        origin: &origin,
         worker: &worker,
         name: &sender.name,
         slots,

@@ -17,7 +17,8 @@ use super::heartbeats::LIFETIME_MS;
 #[derive(Debug, Default)]
 pub(crate) struct Roster {
     /// By the id of their run.
-    workers: BTreeMap<String, LiveWorker>,
+    /// By credential and id, so that nobody can replace the worker of another.
+    workers: BTreeMap<(String, String), LiveWorker>,
     task_count: usize,
 }
 
@@ -35,7 +36,9 @@ pub(crate) struct LiveWorker {
 
 impl Roster {
     pub(super) fn record(&mut self, state: &State, heartbeat: &WorkerHeartbeat, now: MonotonicTime) {
-        if let Some(before) = self.workers.remove(&heartbeat.worker) {
+        let name = heartbeat.name.clone().unwrap_or_default();
+        let key = (name.user.clone(), heartbeat.worker.clone());
+        if let Some(before) = self.workers.remove(&key) {
             self.task_count -= before.tasks.len();
         }
 
@@ -49,13 +52,13 @@ impl Roster {
         named.sort_unstable();
         self.task_count += named.len();
         let worker = LiveWorker {
-            name: heartbeat.name.clone().unwrap_or_default(),
+            name,
             app: heartbeat.app.clone(),
             slots: heartbeat.slots,
             tasks: named.into_iter().map(|(_, topic)| topic).collect(),
             seen_at: now,
         };
-        self.workers.insert(heartbeat.worker.clone(), worker);
+        self.workers.insert(key, worker);
     }
 
     pub(super) fn prune(&mut self, now: MonotonicTime) {
@@ -65,7 +68,8 @@ impl Roster {
 
     /// The live workers with their ids, by their last heartbeat.
     pub(crate) fn newest_first(&self, now: MonotonicTime) -> Vec<(&String, &LiveWorker)> {
-        let mut live: Vec<_> = self.workers.iter().filter(|(_, worker)| worker.is_alive(now)).collect();
+        let mut live: Vec<_> = self.workers.iter().map(|((_, id), worker)| (id, worker)).collect();
+        live.retain(|(_, worker)| worker.is_alive(now));
         live.sort_by_key(|(_, worker)| Reverse(worker.seen_at));
         live
     }

@@ -2,7 +2,7 @@
 
 use mortarmq_admin_api::Repositioned;
 use mortarmq_calls::refusal::{back_pressure, failure, unknown, unknown_topic};
-use mortarmq_calls::{AdminOperation, CatalogChange, Declared, Failure, QueryResponse, ShardBackup};
+use mortarmq_calls::{AdminOperation, CatalogChange, Declared, Failure, QueryResponse, ScheduleChange, ShardBackup};
 use mortarmq_shard::Outcome;
 use mortarmq_shard::Rule;
 use mortarmq_shard::command::PlacementCommand;
@@ -159,6 +159,10 @@ impl Node {
         {
             self.engine.base.reply(id, Ok(response));
             return Ok(());
+        }
+
+        if let CatalogChange::Schedule { topic, name, change: ScheduleChange::Delete(_) } = &change {
+            declarations::check_deletion(self.engine.base.state(), &self.consumers, *topic, name)?;
         }
 
         let change = catalog_change(&self.engine.base, change)?;

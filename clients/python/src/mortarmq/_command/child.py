@@ -56,7 +56,7 @@ def run_child(arguments: Arguments, encoded_orders: str) -> int:
                 serve_relay(app.client, sockets)
             else:
                 tasks = create_worker(app, arguments, orders["tasks"] or arguments.task)._tasks
-                _serve(app, tasks, Channel(sockets[0]), orders)
+                _serve(app, arguments.app.partition(":")[0], tasks, Channel(sockets[0]), orders)
     except (UsageError, MortarMQError) as error:
         return print_error(error)
     finally:
@@ -71,7 +71,7 @@ def print_error(error: Exception) -> int:
     return 2 if isinstance(error, UsageError) else 1
 
 
-def _serve(app: App, tasks: Sequence[Definition], channel: Channel, orders: Orders) -> None:
+def _serve(app: App, module: str, tasks: Sequence[Definition], channel: Channel, orders: Orders) -> None:
     def report(*messages: tuple[Any, ...]) -> None:
         try:
             channel.send(*messages)
@@ -83,7 +83,7 @@ def _serve(app: App, tasks: Sequence[Definition], channel: Channel, orders: Orde
 
     client = app.client
     configure_child_logging()
-    declaration = declaration_of(app._registry, tasks)
+    declaration = declaration_of(app._registry, tasks, entry=module)
     runner = Runner(app._registry, tasks, report, fail)
     # A replacement makes no request, so that an outage cannot fail it.
     if orders["tasks"] is None:

@@ -18,7 +18,10 @@ _SOURCE_BYTES_MAX = 200
 """The broker's limit."""
 
 
-def declaration_of(registry: Registry, served: Sequence[Definition], *, sets_schedules: bool = True) -> Declaration:
+def declaration_of(
+    registry: Registry, served: Sequence[Definition], *, entry: str = "__main__", sets_schedules: bool = True
+) -> Declaration:
+    """`entry` is the module whose import has defined the tasks."""
     declaration: Declaration = {
         "tasks": [_describe(registry, task, sets_schedules=sets_schedules) for task in served],
         "other_tasks": sorted(registry.definitions.keys() - {task.name for task in served}),
@@ -27,7 +30,31 @@ def declaration_of(registry: Registry, served: Sequence[Definition], *, sets_sch
         declaration["app"] = registry.declared_name
     if not sets_schedules:
         declaration["skip_schedules"] = True
+    elif origin := _origin(registry, entry):
+        declaration["origin"] = origin.encode(errors="replace")[-_SOURCE_BYTES_MAX:].decode(errors="ignore")
     return declaration
+
+
+def _origin(registry: Registry, entry: str) -> str | None:
+    """Tells this program from others with the same app name, or without one. Django finds its tasks from any module."""
+    if registry.name and not registry.backend:
+        return _module_name(entry)
+    if not registry.is_local_only:
+        return None
+
+    function = next(iter(registry.definitions.values())).function
+    package = _module_name(getattr(function, "__module__", None) or "").partition(".")[0]
+    module = sys.modules.get(package) or sys.modules["__main__"]
+    places = [*getattr(module, "__path__", ()), getattr(module, "__file__", None) or "."]
+    return str(Path(places[0]).resolve().parent)
+
+
+def _module_name(name: str) -> str:
+    """The worker command would import a script under the name of its file."""
+    if name != "__main__":
+        return name
+    main = sys.modules[name]
+    return main.__spec__.name if main.__spec__ else Path(getattr(main, "__file__", name)).stem
 
 
 def _describe(registry: Registry, task: Definition, *, sets_schedules: bool) -> dict[str, object]:
@@ -49,11 +76,7 @@ def _schedule(task: Definition) -> dict[str, object]:
 
 def _source(function: Callable[..., object]) -> str:
     """Lets the broker warn if two apps without a name declare one topic."""
-    module = getattr(function, "__module__", None)
-    if module == "__main__":
-        # The worker command would import the same script under this name.
-        module = Path(getattr(sys.modules[module], "__file__", module)).stem
-
+    module = _module_name(getattr(function, "__module__", None) or "")
     name = getattr(function, "__qualname__", type(function).__qualname__)
     text = f"{module}.{name}({', '.join(inspect.signature(function).parameters)})"
     return text.encode(errors="replace")[:_SOURCE_BYTES_MAX].decode(errors="ignore")

@@ -32,7 +32,7 @@ class Registry:
         """The app's name in the broker. A backend of Django has one that does not prefix its tasks."""
         self.check_worker: Callable[[], Operation[None]] | None = None
         """Can refuse a worker before it changes anything."""
-        self._is_local_only = is_local_only
+        self.is_local_only = is_local_only
         self.definitions: dict[str, Definition] = {}
         self.middleware: list[Middleware] = []
         """The outermost is first."""
@@ -71,7 +71,7 @@ class Registry:
             client = self._test_client(test_urls[-1], client)
 
         if client is not self._last_used:
-            if self._is_local_only and not client._nodes.is_private():
+            if self.is_local_only and not client._nodes.is_private():
                 raise RuntimeError(_NEEDS_NAME)
             self._switch_to(client)
         return client

@@ -1,7 +1,7 @@
 /** Describes the tasks of an app for the broker. */
 
 import { readFile, realpath } from "node:fs/promises";
-import { basename, dirname, join, resolve } from "node:path";
+import { basename, dirname, join, relative, resolve } from "node:path";
 
 import { scheduleRequest } from "../../client/schedules.js";
 import { truncate } from "../../consumer/handler.js";
@@ -24,7 +24,10 @@ export async function declarationOf(
   served: readonly Definition[],
   { file, skipSchedules }: DeclarationOptions,
 ): Promise<Declaration> {
-  const source = truncate(await sourceOf(file), SOURCE_MAX);
+  const { directory, packageName, entry } = await locate(file);
+  // Unlike the directory, these stay the same in a deploy.
+  const source = truncate(packageName ?? basename(file), SOURCE_MAX);
+  const origin = registry.name === undefined ? registry.isLocalOnly && directory : entry;
   const tasks = served.map(async (task) => ({
     topic: task.name,
     source,
@@ -37,6 +40,7 @@ export async function declarationOf(
   const others = [...registry.tasks.values()].filter((task) => !served.includes(task));
   return {
     app: registry.name,
+    origin: origin && !skipSchedules ? Buffer.from(origin).subarray(-ORIGIN_MAX).toString() : undefined,
     tasks: await Promise.all(tasks),
     other_tasks: others.map(({ name }) => name),
     skip_schedules: skipSchedules || undefined,
@@ -53,15 +57,27 @@ async function scheduleOf({ name, schema, options }: Definition): Promise<object
   return scheduleRequest(name, "task", asMessage(payload), { cron, timeZone, key, headers }).body;
 }
 
-/** The name of the package that has a file, or else the file's name. Unlike a path, it stays the same in a deploy. */
-async function sourceOf(file: string): Promise<string> {
+interface Location {
+  /** That of the package that has the file, or else the file's own. */
+  directory: string;
+  packageName?: string;
+  /** The file's path in that directory, without its extension. */
+  entry: string;
+}
+
+async function locate(file: string): Promise<Location> {
   // The entry script can be a link in `node_modules/.bin`.
-  let path = await realpath(file).catch(() => resolve(file));
-  for (; path !== dirname(path); path = dirname(path)) {
-    const name = await packageNameIn(dirname(path));
-    if (name) return name;
+  const path = await realpath(file).catch(() => resolve(file));
+  const within = (directory: string): Location => ({
+    directory,
+    entry: relative(directory, path).replace(/\.[^./]*$/, ""),
+  });
+
+  for (let inner = path; inner !== dirname(inner); inner = dirname(inner)) {
+    const packageName = await packageNameIn(dirname(inner));
+    if (packageName) return { ...within(dirname(inner)), packageName };
   }
-  return basename(file);
+  return within(dirname(path));
 }
 
 async function packageNameIn(directory: string): Promise<string | undefined> {
@@ -75,3 +91,5 @@ async function packageNameIn(directory: string): Promise<string | undefined> {
 
 /** The broker's limit, in bytes. */
 const SOURCE_MAX = 200;
+/** Leaves room for the replacements of a character that is cut. */
+const ORIGIN_MAX = SOURCE_MAX - 10;

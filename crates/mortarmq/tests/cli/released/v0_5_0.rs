@@ -57,13 +57,12 @@ fn assert_declaration(api: &Api, task: &str, mut declaration: Value) {
     let max_attempts = || api.topic(task).get("/groups/default").expect(200).json()["settings"]["max_attempts"].clone();
     assert_eq!(api.get(&format!("/v1/tasks/{task}")).expect(200).json()["app"], task);
 
-    declaration["phase"] = json!("run");
-    api.post("/v1/declarations", declaration.clone()).expect(200);
-    assert_eq!(max_attempts(), 9, "the heartbeat of a known version leaves an operator's change");
-
-    declaration["phase"] = json!("start");
-    api.post("/v1/declarations", declaration).expect(200);
-    assert_eq!(max_attempts(), 7);
+    for phase in ["run", "start"] {
+        declaration["phase"] = json!(phase);
+        let response = api.post("/v1/declarations", declaration.clone()).expect(200);
+        assert_eq!(max_attempts(), 9, "a known version leaves an operator's change");
+        assert_eq!(response.text.contains("in place of 7"), phase == "start");
+    }
 }
 
 fn assert_saved_values(jobs: &Topic, leased: &Value) {

@@ -10,6 +10,8 @@ use mortarmq_calls::refusal::{not_leader, unknown_topic};
 use mortarmq_calls::{DeclareTask, Declared, Failure, HeartbeatReply, ServedTask, WorkerHeartbeat};
 use mortarmq_shard::declaration::{Declaration, TASK_SCHEDULE};
 use mortarmq_shard::{Command, State};
+use mortarmq_types::TopicIncarnation;
+use mortarmq_wire::ErrorCode;
 
 use self::plan::Plan;
 use crate::admin::changes::propose_change;
@@ -55,6 +57,26 @@ pub(crate) fn declare(
     }
 }
 
+/// Rejects the deletion of a schedule that the next heartbeat would restore.
+pub(crate) fn check_deletion(
+    state: &State,
+    consumers: &Consumers,
+    id: TopicIncarnation,
+    name: &str,
+) -> Result<(), Failure> {
+    let Some(topic) = state.topics.get(&id).filter(|_| name == TASK_SCHEDULE) else { return Ok(()) };
+    let is_live = |declaration: &Declaration| consumers.heartbeats().is_none_or(|it| !it.is_dead(id, declaration.id));
+    if !topic.declarations.0.iter().any(|declaration| declaration.schedule.is_some() && is_live(declaration)) {
+        return Ok(());
+    }
+
+    let text = format!(
+        "a live worker declares this schedule; remove its cron option, or pause it: mortarmq schedules pause {} {name}",
+        topic.name
+    );
+    Err(Failure::new(ErrorCode::QueueInUse, text))
+}
+
 /// Finds the topics that need the attention of a heartbeat's worker.
 fn review(state: &State, heartbeats: &mut Heartbeats, heartbeat: &WorkerHeartbeat) -> HeartbeatReply {
     let mut reply = HeartbeatReply::default();
@@ -67,7 +89,7 @@ fn review(state: &State, heartbeats: &mut Heartbeats, heartbeat: &WorkerHeartbea
 
     // Without a name, the tasks that a worker lacks may belong to any other app.
     if !heartbeat.app.is_empty() {
-        reply.orphans = orphans(state, heartbeats, &heartbeat.app);
+        reply.orphans = orphans(state, heartbeats, &heartbeat.app, &heartbeat.origin);
     }
     reply
 }
@@ -76,14 +98,15 @@ fn is_outdated(state: &State, heartbeats: &Heartbeats, task: &ServedTask) -> boo
     let topic = &state.topics[&task.topic];
     let Some(own) = topic.declarations.get(task.declaration) else { return true };
 
-    // An operator may have deleted them.
+    // An operator may have deleted them, or there was no room.
     let lacks_schedule = own.schedule.is_some() && state.recurring.get(&topic.name, TASK_SCHEDULE).is_none();
     let lacks_group = own.has_on_dead && state.on_dead_group(task.topic).is_none();
     lacks_schedule || lacks_group || topic.declarations.0.iter().any(|other| heartbeats.is_dead(task.topic, other.id))
 }
 
-/// The names of the topics that have declarations of an app, all of which are dead.
-fn orphans(state: &State, heartbeats: &mut Heartbeats, app: &str) -> Vec<String> {
+/// The names of the topics that have declarations of an app, all of which are dead and come from this origin. A worker of
+/// another origin may only be stopped, as when it is scaled to zero.
+fn orphans(state: &State, heartbeats: &mut Heartbeats, app: &str, origin: &str) -> Vec<String> {
     let mut orphans = Vec::new();
     for (&id, topic) in &state.topics {
         let mut of_app = topic.declarations.0.iter().filter(|declaration| declaration.app == app).peekable();
@@ -92,7 +115,9 @@ fn orphans(state: &State, heartbeats: &mut Heartbeats, app: &str) -> Vec<String>
         }
 
         heartbeats.notice_declarations(state, id);
-        if of_app.all(|declaration| heartbeats.is_dead(id, declaration.id)) && !heartbeats.is_known_to(id, app) {
+        let has_left =
+            |declaration: &Declaration| declaration.origin() == origin && heartbeats.is_dead(id, declaration.id);
+        if of_app.all(has_left) && !heartbeats.is_known_to(id, app) {
             orphans.push(topic.name.clone());
         }
     }
@@ -101,17 +126,18 @@ fn orphans(state: &State, heartbeats: &mut Heartbeats, app: &str) -> Vec<String>
 
 fn rival_warning(state: &State, heartbeats: &Heartbeats, app: &str, task: &ServedTask) -> Option<Notice> {
     let topic = &state.topics[&task.topic];
+    let code = task.source.rsplit('\n').next().unwrap_or_default();
     let is_rival = |other: &&Declaration| {
-        let is_other_app = other.app != app || (app.is_empty() && other.source != task.source);
+        let is_other_app = other.app != app || (app.is_empty() && other.code() != code);
         // That of a named app stays in force while the app is stopped.
         is_other_app && !(other.app.is_empty() && heartbeats.is_dead(task.topic, other.id))
     };
-    let Declaration { app: name, source, .. } = topic.declarations.0.iter().find(is_rival)?;
+    let other = topic.declarations.0.iter().find(is_rival)?;
 
-    let rival = if name.is_empty() { source.clone() } else { format!("the app {name}") };
+    let rival = if other.app.is_empty() { other.code().to_owned() } else { format!("the app {}", other.app) };
     let text = format!(
         "{rival} also declares this topic, so each runs some of the other's jobs; unless that is another version of this task, \
          give each app a name of its own"
     );
-    Some(Notice { topic: topic.name.clone(), level: NoticeLevel::Warning, text })
+    Some(Notice::new(&topic.name, NoticeLevel::Warning, text))
 }

@@ -1,13 +1,15 @@
 //! Decides which declarations a topic keeps after a worker's request, and how its settings and schedule change as a result.
 //!
-//! A setting changes when its declared value does, so an operator's change lasts until then, or until a worker that declares it starts.
+//! A setting changes when its declared value does, so an operator's change lasts until then.
 
 use mortarmq_admin_api::{Notice, NoticeLevel, group_command};
 use mortarmq_calls::refusal::{back_pressure, failure};
 use mortarmq_calls::{DeclareTask, Failure, NewDeclaration};
 use mortarmq_shard::command::{Declare, Editor, RecurringAction};
 use mortarmq_shard::dead_letter::ON_DEAD_GROUP;
-use mortarmq_shard::declaration::{DECLARATIONS_MAX, Declaration, Declarations, TASK_SCHEDULE, TASK_SETTINGS};
+use mortarmq_shard::declaration::{
+    DECLARATIONS_MAX, Declaration, Declarations, TASK_LIMITS, TASK_SCHEDULE, TASK_SETTINGS,
+};
 use mortarmq_shard::names::dead_letter_name;
 use mortarmq_shard::queue::QUEUE_GROUP;
 use mortarmq_shard::recurring::{Recurring, Timing};
@@ -44,7 +46,7 @@ impl<'a> Plan<'a> {
         let declarations = self.next_declarations(heartbeats, own.as_ref())?;
 
         let own = own.unwrap_or_default();
-        let settings = self.settings_change(&declarations, &own);
+        let settings = self.settings_change(&declarations);
         let schedule = self.schedule_change(&declarations, &own)?;
         self.check_on_dead(&declarations);
         let lacks_group = declarations.has_on_dead() && self.base.state().on_dead_group(self.id).is_none();
@@ -68,6 +70,7 @@ impl<'a> Plan<'a> {
             has_on_dead: declared.has_on_dead,
         };
 
+        self.check_project(&own)?;
         // Its dead letters would never reach the worker.
         if own.has_on_dead && self.listing().profile.dead_letter_topic.is_some() {
             let text = "on_dead cannot see the dead jobs of a queue with an SQS redrive policy: remove either";
@@ -75,10 +78,14 @@ impl<'a> Plan<'a> {
         }
 
         if !self.may_configure() {
-            let differences = std::mem::take(&mut own.settings).differences(|it| it.show(self.actual(it)));
+            let wanted = std::mem::take(&mut own.settings);
+            let differences = wanted.differences(|it| it.show(self.actual(it)));
             if !differences.is_empty() {
                 let text = format!("runs without its settings ({}): {SETTINGS_REMEDY}", differences.join("; "));
-                self.notify(NoticeLevel::Error, text);
+                let is_missing =
+                    |limit| wanted.get(limit).is_some_and(|value| value != 0 && value != self.actual(limit));
+                let lacks_limit = TASK_LIMITS.into_iter().any(is_missing);
+                self.notices.push(Notice { lacks_limit, ..Notice::new(&self.topic.name, NoticeLevel::Error, text) });
             }
         }
         if !self.may_schedule()
@@ -93,6 +100,20 @@ impl<'a> Plan<'a> {
             first_occurrence(self.base, self.topic, TASK_SCHEDULE, definition)?;
         }
         Ok(own)
+    }
+
+    /// Two projects without a name would run each other's jobs, even if only one has a worker now.
+    fn check_project(&self, own: &Declaration) -> Result<(), Failure> {
+        let is_project = |it: &Declaration| it.app.is_empty() && !it.origin().is_empty();
+        let mut others = self.topic.declarations.0.iter().filter(|other| is_project(own) && is_project(other));
+        let Some(other) = others.find(|other| other.origin() != own.origin()) else { return Ok(()) };
+
+        let text = format!(
+            "an app without a name in {} has declared this task; to share its jobs, write App(name=None), or in TypeScript \
+             name: null; a name gives this app its own topics, and leaves waiting jobs behind",
+            other.origin()
+        );
+        Err(Failure::new(ErrorCode::TopicExistsMismatch, text))
     }
 
     fn next_declarations(&self, heartbeats: &Heartbeats, own: Option<&Declaration>) -> Result<Declarations, Failure> {
@@ -123,22 +144,26 @@ impl<'a> Plan<'a> {
         Ok(Declarations(next))
     }
 
-    fn settings_change(&mut self, next: &Declarations, own: &Declaration) -> SettingsPatch {
+    fn settings_change(&mut self, next: &Declarations) -> SettingsPatch {
         let mut patch = SettingsPatch::default();
         for setting in TASK_SETTINGS {
             let (old, new) = (self.topic.declarations.setting(setting), next.setting(setting));
-            let is_enforced = self.request.is_starting && own.settings.get(setting).is_some();
             let is_explicit = self.topic.settings.source(setting) == Source::Topic;
             let (key, actual) = (setting.key(), setting.show(self.actual(setting)));
 
             match (old, new) {
-                (_, Some(value)) if (old != new || is_enforced) && value != self.actual(setting) => {
+                (_, Some(value)) if old != new && value != self.actual(setting) => {
                     patch.add(setting, value);
                     self.notify(NoticeLevel::Info, format!("changed {key} from {actual} to {}", setting.show(value)));
                 }
                 // The group has this value already, but the topic's would show once the group's is gone.
                 (_, Some(value)) if old != new && value != self.topic.settings.get(setting) => {
                     patch.add(setting, value)
+                }
+                (_, Some(value)) if self.request.is_starting && value != self.actual(setting) => {
+                    let text =
+                        format!("keeps {key}={actual}, which an operator has set in place of {}", setting.show(value));
+                    self.notify(NoticeLevel::Warning, text);
                 }
                 // Another value is an operator's.
                 (Some(value), None) if is_explicit && value == self.topic.settings.get(setting) => {
@@ -170,6 +195,11 @@ impl<'a> Plan<'a> {
                 return Ok(None);
             };
 
+            // It publishes nothing, and a rollback must find it paused.
+            if schedule.is_paused {
+                return Ok(None);
+            }
+
             let timing = timing_text(&schedule.definition.timing);
             self.notify(
                 NoticeLevel::Warning,
@@ -179,9 +209,27 @@ impl<'a> Plan<'a> {
         };
 
         let is_own = own.schedule.as_ref() == Some(definition);
-        let is_enforced = is_own && (self.request.is_starting || self.schedule.is_none());
-        let is_current = self.schedule.is_some_and(|schedule| schedule.definition == *definition);
-        if is_current || (old == Some(definition) && !is_enforced) {
+        match self.schedule {
+            Some(schedule) if schedule.definition == *definition => return Ok(None),
+            Some(schedule) if old == Some(definition) => {
+                if self.request.is_starting {
+                    let timing = timing_text(&schedule.definition.timing);
+                    self.notify(
+                        NoticeLevel::Warning,
+                        format!("keeps the schedule {timing}, which an operator has set"),
+                    );
+                }
+                return Ok(None);
+            }
+            None if old == Some(definition) && !is_own => return Ok(None),
+            Some(_) | None => {}
+        }
+
+        // The task's settings must apply even if its schedule cannot. Each heartbeat tries a missing one again.
+        let (topic, name) = (self.topic.name.clone(), TASK_SCHEDULE.to_owned());
+        let trial = Recurring { topic, name, definition: definition.clone(), ..Recurring::default() };
+        if let (Err(refusal), None) = (self.base.state().check_schedule_room(&trial), self.schedule) {
+            self.notify(NoticeLevel::Error, format!("runs without its schedule: {refusal}"));
             return Ok(None);
         }
 
@@ -242,7 +290,7 @@ impl<'a> Plan<'a> {
     }
 
     fn notify(&mut self, level: NoticeLevel, text: String) {
-        self.notices.push(Notice { topic: self.topic.name.clone(), level, text });
+        self.notices.push(Notice::new(&self.topic.name, level, text));
     }
 }
 

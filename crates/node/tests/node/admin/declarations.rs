@@ -285,7 +285,7 @@ fn restart_of_an_old_version_does_not_overrule_a_newer_one() {
 }
 
 #[test]
-fn operators_change_lasts_until_a_worker_starts() {
+fn operators_change_lasts_until_the_code_changes_that_value() {
     let (mut fleet, versions) = (Fleet::new(), versions());
     let set_attempts = |fleet: &mut Fleet| {
         let settings = [("max_attempts".to_owned(), 9.into())].into_iter().collect();
@@ -297,10 +297,14 @@ fn operators_change_lasts_until_a_worker_starts() {
     fleet.run(10);
     assert_eq!(fleet.in_force("shop.mail").settings[0], 9);
     fleet.start(&versions[0]);
-    assert_eq!(fleet.in_force("shop.mail").settings[0], 2);
+    assert_eq!(fleet.in_force("shop.mail").settings[0], 9);
+
+    let changed = task(&[(Setting::MaxAttempts, 4)], None, false);
+    fleet.start(&Version { app: "shop", tasks: [("shop.mail", changed)].into() });
+    assert_eq!(fleet.in_force("shop.mail").settings[0], 4);
 
     set_attempts(&mut fleet);
-    (0..2).for_each(|_| fleet.stop(0));
+    (0..3).for_each(|_| fleet.stop(0));
     fleet.start(&versions[2]);
     assert_eq!(fleet.in_force("shop.mail").settings[0], 9);
 }

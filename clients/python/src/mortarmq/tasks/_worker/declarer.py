@@ -2,7 +2,6 @@
 
 import logging
 import math
-import re
 import secrets
 import threading
 from collections.abc import Mapping, Sequence
@@ -39,8 +38,6 @@ _LIMITS = (
     "rate_interval_ms",
 )
 """The settings without which a job could run too often, too early, or beside another."""
-_LACKS_LIMIT = re.compile(rf"runs without its settings \((.*; )?({'|'.join(_LIMITS)}) is ")
-"""The broker's notice for a worker that may not apply a limit. It has no code."""
 
 
 class Declarer:
@@ -157,7 +154,7 @@ class Declarer:
 
     def _note_forbidden(self, notices: Sequence[_Item]) -> None:
         """Fails the start if no task is left, and that of a drain, which would wait for such a task for ever."""
-        found = {it["topic"] for it in notices if _LACKS_LIMIT.match(it["text"])} & self._with_limits - self._forbidden
+        found = {it["topic"] for it in notices if it.get("lacks_limit")} - self._forbidden
         self._forbidden |= found
         must_fail = self._body.get("skip_schedules") or len(self._forbidden) == len(self._body["tasks"])
         if found and self._phase == "start" and must_fail:

@@ -36,8 +36,7 @@ fn options_and_schedule_follow_the_live_workers() {
     declare(&mail.api, None, "b", "start", &new);
     assert_eq!(settings()["max_attempts"], 1);
 
-    // A live worker restores a schedule that was deleted by hand.
-    mail.api.delete("/v1/topics/mail/schedules/task").expect(204);
+    mail.api.delete("/v1/topics/mail/schedules/task").expect_refused(409, "schedules pause");
     declare(&mail.api, None, "a", "run", &old);
     declare(&mail.api, None, "a", "stop", &old);
     mail.get("/schedules/task").expect(200);
@@ -67,6 +66,50 @@ fn named_app_removes_only_the_schedules_of_tasks_that_have_left_its_code() {
     body["skip_schedules"] = json!(true);
     send(&api, body).expect(200);
     topics[1].get("/schedules/task").expect(200);
+}
+
+#[test]
+fn an_operators_schedule_outlasts_a_restart_and_a_pause_a_rollback() {
+    let (_node, mail) = queue(json!({"preset": "jobs"}));
+    let (with, without) = (json!([{"topic": "mail", "schedule": nightly()}]), json!([{"topic": "mail"}]));
+    declare(&mail.api, None, "a", "start", &with);
+    let hourly = json!({"cron": "0 * * * *", "message": {"payload": {}}});
+    mail.api.put("/v1/topics/mail/schedules/task", hourly).expect(200);
+    assert!(declare(&mail.api, None, "a", "start", &with).contains("which an operator has set"));
+    assert_eq!(mail.get("/schedules/task").json()["cron"], "0 * * * *");
+
+    mail.post("/schedules/task/pause", "{}").expect(200);
+    for (worker, phase, tasks) in [("a", "stop", &with), ("b", "start", &without), ("c", "start", &with)] {
+        declare(&mail.api, None, worker, phase, tasks);
+    }
+    assert_fields(&mail.get("/schedules/task").json(), json!({"cron": "0 3 * * *", "paused": true}));
+}
+
+#[test]
+fn a_worker_removes_only_the_tasks_of_its_own_entry_module() {
+    let (_node, api) = Cluster::single();
+    let [train, _] = ["shop.train", "shop.mail"].map(|name| api.create(name, json!({"preset": "jobs"})));
+    let report = |origin: &str, phase: &str, task: Value| {
+        send(&api, json!({"app": "shop", "origin": origin, "worker": origin, "phase": phase, "tasks": [task]}))
+            .expect(200);
+    };
+    for phase in ["start", "stop"] {
+        report("gpu", phase, json!({"topic": "shop.train", "schedule": nightly()}));
+    }
+
+    for (origin, status) in [("cpu", 200), ("gpu", 404)] {
+        report(origin, "start", json!({"topic": "shop.mail"}));
+        train.get("/schedules/task").expect(status);
+    }
+}
+
+#[test]
+fn a_task_of_an_unnamed_app_is_refused_to_another_directory() {
+    let (_node, mail) = queue(json!({"preset": "jobs"}));
+    for (origin, statuses) in [("/billing", json!([])), ("/forum", json!([409])), ("", json!([]))] {
+        let body = json!({"origin": origin, "worker": "a", "phase": "start", "tasks": [{"topic": "mail"}]});
+        assert_eq!(column(&send(&mail.api, body).expect(200).json()["errors"], "status"), statuses, "{origin}");
+    }
 }
 
 #[test]
