@@ -20,10 +20,10 @@ import readers
 from harness import until
 from harness.nodes import Node, running
 
-STANDARD = {"order": "key", "max_attempts": 5, "retry_backoff_base_ms": 1000, "retry_backoff_max_ms": 30_000}
+STANDARD = {"order": "key", "max_attempts": 40, "retry_backoff_base_ms": 2000, "retry_backoff_max_ms": 3_600_000}
 SIMPLE = {"order": "none", "max_attempts": 0, "retry_backoff_base_ms": 0}
 # The shortest pauses of this backoff are longer than the longest of the standard one.
-OPERATOR = {"order": "key", "max_attempts": 3, "retry_backoff_base_ms": 3000}
+OPERATOR = {"order": "key", "max_attempts": 3, "retry_backoff_base_ms": 5000}
 
 # How to create a topic, and its behavior if nobody sets anything.
 CREATORS = {
@@ -170,7 +170,7 @@ def await_acks(node, topics, sequence):
 
 def expect(case):
     settings = case.settings
-    limit = settings["max_attempts"]
+    limit = settings["max_attempts"] if settings["max_attempts"] < readers.LAST_ATTEMPT else 0
     end = "dead" if limit else "acked"
     return Behavior(settings["order"], limit or readers.LAST_ATTEMPT, end, settings["retry_backoff_base_ms"] > 0)
 
@@ -182,7 +182,7 @@ def observe(node, case):
     (end,) = events(node, case.topic, FAILING, "acked", "dead")
 
     # A backoff doubles, and jitter takes off at most half. Load only lengthens pauses: to imitate the standard backoff,
-    # it would have to stall five retries in a row, the last for seven seconds.
+    # it would have to stall five retries in a row, the last for 14 seconds.
     base_ms = case.settings["retry_backoff_base_ms"] or STANDARD["retry_backoff_base_ms"]
     pauses_ms = [retry["time_ms"] - failures[index]["time_ms"] for index, retry in enumerate(leases[1:])]
     backs_off = all(pause_ms >= 0.45 * base_ms * 2**index for index, pause_ms in enumerate(pauses_ms))

@@ -7,7 +7,16 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from mortarmq import InvalidRequestError, JobConflictError, NotFoundError, Outgoing, Published, Reject, UnavailableError
+from mortarmq import (
+    ConflictError,
+    InvalidRequestError,
+    JobConflictError,
+    NotFoundError,
+    Outgoing,
+    Published,
+    Reject,
+    UnavailableError,
+)
 
 STALE_PENDING = (200, {}, '{"stale":true,"state_name":"pending"}')
 STALE_UNKNOWN = (404, {}, '{"stale":true,"error":"no such job","code":"UNKNOWN_JOB","outcome":"refused"}')
@@ -129,11 +138,14 @@ def test_batches_report_each_job(client, topic, drain):
         client.cancel_batch(first)
 
 
-def test_replacing_a_canceled_job_warns(client, topic, caplog):
-    client.cancel(first := client.publish(topic, 1, idempotency_key="k"), group="default")
-    assert not caplog.messages
-    assert client.publish(topic, 2, idempotency_key="k").id == first.id
-    assert f"canceled job {first.id}" in caplog.text
+def test_an_idempotency_key_of_another_message_or_of_a_canceled_job_is_refused(client, topic):
+    first = client.publish(topic, 1, idempotency_key="k")
+    with pytest.raises(ConflictError, match="different message"):
+        client.publish(topic, 2, idempotency_key="k")
+
+    client.cancel(first, group="default")
+    with pytest.raises(ConflictError, match=f"canceled job {first.id}"):
+        client.publish(topic, 1, idempotency_key="k")
 
 
 def test_timestamp_as_a_duration_is_refused(client, topic):

@@ -3,7 +3,6 @@ import { test } from "node:test";
 
 import { Client, Reject } from "mortarmq";
 
-import { warnings } from "./support-tasks.js";
 import { batchOf, client, drain, failure, newTopic, serve, stub } from "./support.js";
 
 const HOUR = { delayMs: 3_600_000 };
@@ -145,14 +144,15 @@ test("pausing and running a schedule", async () => {
   assert(!(await client.resumeSchedule(topic, "leap")).paused);
 });
 
-test("the replacement of a canceled job warns", async (t) => {
+test("an idempotency key of another message or of a canceled job is refused", async () => {
   const topic = await newTopic();
   const { id } = await client.publish(topic, 1, { idempotencyKey: "k" });
-  await client.cancel(id);
+  const refused = (value, message) =>
+    assert.rejects(client.publish(topic, value, { idempotencyKey: "k" }), { name: "ConflictError", message });
 
-  const texts = warnings(t);
-  await client.publish(topic, 2, { idempotencyKey: "k" });
-  assert.equal(texts.filter((text) => text.includes(`canceled job ${id}`)).length, 1);
+  await refused(2, /different message/);
+  await client.cancel(id);
+  await refused(1, new RegExp(`canceled job ${id}`));
 });
 
 test("a timestamp as a duration is refused", async () => {

@@ -64,7 +64,9 @@ impl BrokerError {
 
         match self.code {
             None | Some(ErrorCode::Internal) => Fault::Unknown,
-            Some(ErrorCode::MalformedPayload | ErrorCode::TooLarge | ErrorCode::SchemaRefused) => Fault::Row,
+            Some(
+                ErrorCode::MalformedPayload | ErrorCode::TooLarge | ErrorCode::SchemaRefused | ErrorCode::JobConflict,
+            ) => Fault::Row,
             Some(ErrorCode::QueueFull | ErrorCode::QuotaExceeded) => Fault::Capacity,
             Some(ErrorCode::Backpressure | ErrorCode::UpgradeRequired) => Fault::Busy,
             Some(ErrorCode::NotAuthenticated | ErrorCode::AuthFailed | ErrorCode::DivergentCommitted) => Fault::Node,

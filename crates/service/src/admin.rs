@@ -181,9 +181,9 @@ impl Queue {
         let slot = self.slots.owners.acquire().await.ok();
         match self.managed_listing(&self.refresh(caller).await?, topic).await {
             Ok(_) => Ok(slot),
-            Err(failure) if failure.code == ErrorCode::Forbidden => {
-                Err(forbidden("admin privileges required, or ownership of this topic and a grant on it"))
-            }
+            Err(failure) if failure.code == ErrorCode::Forbidden => Err(forbidden(
+                "admin privileges required, or ownership of this topic and a grant on it, which for a task is consume",
+            )),
             Err(failure) => Err(failure),
         }
     }

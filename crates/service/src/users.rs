@@ -54,6 +54,9 @@ impl Queue {
                 "a username has 1 to {NAME_BYTES_MAX} characters of A-Z a-z 0-9 . _ -, and is not . or .."
             )));
         }
+        if !self.access.defines(&username) {
+            check_inheritance(&*self.current_catalog().await?, &username)?;
+        }
         let grants = grants.unwrap_or_default();
         let change =
             UserChange::Create { grants: self.encode_grants(caller, &grants)?, hash: self.hash(password).await? };
@@ -181,6 +184,20 @@ impl Queue {
 
     async fn hash(&self, password: String) -> Result<String, Failure> {
         self.access.passwords.hash(password).await?.map_err(invalid)
+    }
+}
+
+/// Ownership goes by name, so a new user would manage what a deleted credential of that name has left.
+fn check_inheritance(catalog: &Catalog, name: &str) -> Result<(), Failure> {
+    match catalog.topics().find(|(_, listing)| listing.owner.as_deref() == Some(name)) {
+        Some((topic, _)) if catalog.user(name).is_none() => {
+            let text = format!(
+                "a former credential named {name:?} still owns topics; choose another name, or first free each: \
+                 mortarmq topics set {topic} owner="
+            );
+            Err(Failure::new(ErrorCode::UserExists, text))
+        }
+        Some(_) | None => Ok(()),
     }
 }
 

@@ -6,6 +6,7 @@ use mortarmq_admin_api::{GroupView, TopicView, group_set_command};
 use mortarmq_calls::{Settings, queries};
 use mortarmq_shard::Setting;
 use mortarmq_shard::recurring::Timing;
+use mortarmq_shard::settings::Preset;
 use mortarmq_shard::settings::{Scope, Source};
 
 use crate::queue::Queue;
@@ -35,19 +36,6 @@ impl Queue {
         };
         view.groups.iter().filter_map(|group| override_warning(topic, group, &changed)).collect()
     }
-
-    /// Warns if a topic that was just purged has no group. It checks no grant.
-    ///
-    /// Creating the queue instead would leave an unread backlog on a topic that only links or other groups will read.
-    pub async fn purge_warning(&self, topic: &str) -> Option<String> {
-        match self.run_query(queries::Groups { topic: topic.to_owned() }).await.result {
-            Ok(view) if view.groups.is_empty() => Some(format!(
-                "topic {topic} has no group, so nothing was purged and a new group will receive its messages; to skip \
-                 them: mortarmq groups create {topic}/GROUP --tail"
-            )),
-            Ok(_) | Err(_) => None,
-        }
-    }
 }
 
 /// Warns if the `given` settings leave the backoff's base above its maximum. `current` has the values that apply otherwise, as far as
@@ -64,7 +52,7 @@ pub fn backoff_warning(given: &Settings, current: &Settings) -> Option<String> {
     let base_ms = value(base)?;
     let (max_ms, condition) = match value(max) {
         Some(max_ms) => (max_ms, ""),
-        None => (Setting::RetryBackoffMaxMs.default_value(), ", unless another maximum is inherited"),
+        None => (Preset::Jobs.value_of(Setting::RetryBackoffMaxMs), ", unless another maximum is inherited"),
     };
     (base_ms > max_ms)
         .then(|| format!("{base} ({base_ms}) is above {max}, so a retry waits at most {max_ms} ms{condition}"))

@@ -47,6 +47,9 @@ pub struct Listing {
     pub schemas: Vec<Arc<str>>,
     /// Its highest priority; 0 if it has no priorities.
     pub max_priority: u8,
+    /// Whether it has the preset `jobs`.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_task: bool,
     pub profile: Arc<Profile>,
     /// Whether it is an exclusive queue, which it then is for its whole incarnation.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
@@ -89,6 +92,12 @@ impl Catalog {
     #[must_use]
     pub fn has_priorities(&self, name: &str) -> bool {
         self.topic(source_name(name).unwrap_or(name)).is_some_and(|listing| listing.max_priority != 0)
+    }
+
+    /// Whether a topic holds the jobs or the dead letters of a task.
+    #[must_use]
+    pub fn is_of_task(&self, name: &str) -> bool {
+        self.topic(source_name(name).unwrap_or(name)).is_some_and(|listing| listing.is_task)
     }
 
     /// The cluster id in a message's job id; `None` before apply version 3.

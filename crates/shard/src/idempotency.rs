@@ -1,17 +1,24 @@
 //! Idempotency keys (P3): deduplicate publishes to a topic that carry the same key, from any producer.
 //!
-//! Keys are stored as hashes. Within the window, a publish with a known key gets the first publish's response, whatever its
-//! content. A key is kept for at least a minute, and up to `idempotency_window_ms` while capacity allows. A topic's
-//! [profile](crate::profile) can make its keys strict instead.
+//! Keys are stored as hashes. Within the window, a publish with a known key gets the first publish's response, and is rejected if its
+//! [`Digest`] differs. A key is kept for at least a minute, and up to `idempotency_window_ms` while capacity allows. A topic's
+//! [profile](crate::profile) can make its keys strict instead, which compares no content.
 
 use std::ops::Bound;
 
 use imbl::OrdMap;
 use mortarmq_types::{CommitIndex, Partition, Seq, TopicTime, mutant};
 
+use crate::command::PublishRecord;
+use crate::outcome::Refusal;
+use crate::rule::Rule;
+use crate::settings::Defaults;
+
 /// A hashed idempotency key: the upper 96 bits of one hash, then the 32-bit hash that also partitions message keys.
 ///
-/// A collision would lose a message, but even among 10^12 keys that is less likely than silent disk corruption. An attacker
+/// The upper bits identify it. In a stored key, the lower ones are mixed with a [`Digest`], which thus takes no memory.
+///
+/// A collision would refuse a message, but even among 10^7 keys in a window that is less likely than silent disk corruption. An attacker
 /// who could craft a colliding key could just as well publish with the original one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct IdempotencyKey(u128);
@@ -39,6 +46,28 @@ impl IdempotencyKey {
     /// The hash that selects the partition of a message without a key.
     pub(crate) fn placing(self) -> u64 {
         u64::try_from(self.0 & u128::from(PLACING)).expect("32 bits")
+    }
+
+    /// The form in which it is stored for a message.
+    pub(crate) fn with(self, digest: Digest) -> Self {
+        Self(self.0 ^ u128::from(digest.0))
+    }
+}
+
+/// A hash of the value and the key of a message. It omits the headers and times, which a sender may compute again for a repeat.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Digest(u32);
+
+impl Digest {
+    /// That of a strict key, and of one from before apply version 6. It matches every message.
+    pub(crate) const ANY: Self = Self(0);
+
+    pub(crate) fn of(record: &PublishRecord, defaults: &Defaults) -> Self {
+        if !defaults.has(Rule::RepeatsCompareContent) {
+            return Self::ANY;
+        }
+        let value = crate::record::value(&record.record, record.value_bytes);
+        Self((xxhash_rust::xxh3::xxh3_64_with_seed(value, record.key_hash.get()) as u32).max(1))
     }
 }
 
@@ -100,11 +129,38 @@ impl Keys {
     /// The first use of a key, if it is within the window.
     #[must_use]
     pub fn find(&self, key: IdempotencyKey, now: TopicTime, window_ms: u64) -> Option<FirstUse> {
+        self.find_stored(key, now, window_ms).map(|(_, first)| first)
+    }
+
+    /// As [`Self::find`], but rejects a message that differs from the first.
+    pub(crate) fn find_repeat(
+        &self,
+        key: IdempotencyKey,
+        now: TopicTime,
+        window_ms: u64,
+        digest: impl FnOnce() -> Digest,
+    ) -> Result<Option<FirstUse>, Refusal> {
+        match self.find_stored(key, now, window_ms) {
+            Some((stored, _)) if stored != key && stored != key.with(digest()) => Err(Refusal::KeyReused),
+            found => Ok(found.map(|(_, first)| first)),
+        }
+    }
+
+    fn find_stored(&self, key: IdempotencyKey, now: TopicTime, window_ms: u64) -> Option<(IdempotencyKey, FirstUse)> {
         let mut window_ms = if self.is_strict { STRICT_WINDOW_MS } else { window_ms.max(KEEP_LEAST_MS) };
         mutant!(KeyWindowShort, window_ms -= 5000);
 
-        let (_, first) = read(self.order.get_key_value(self.slots.get(&key)?)?);
-        (now.since_ms(first.at) < window_ms && first.commit_index > self.cleared_at).then_some(first)
+        // Uses with other messages may have expired without being evicted.
+        let last = key.0 | u128::from(PLACING);
+        let mut from = key.0 & !u128::from(PLACING);
+        loop {
+            let (_, slot) = self.slots.get_next(&IdempotencyKey(from)).filter(|(stored, _)| stored.0 <= last)?;
+            let (stored, first) = read(self.order.get_key_value(slot)?);
+            if now.since_ms(first.at) < window_ms && first.commit_index > self.cleared_at {
+                return Some((stored, first));
+            }
+            from = stored.0.checked_add(1)?;
+        }
     }
 
     /// Records the first use of a key, replacing an expired one.

@@ -160,6 +160,12 @@ pub(crate) fn headers(record: &[u8]) -> impl Iterator<Item = Header<'_>> {
     (0..count).map_while(move |_| Some((split_prefixed(&mut rest, 1)?, split_prefixed(&mut rest, 2)?)))
 }
 
+/// The value of an encoded record, which ends its body.
+pub(crate) fn value(record: &[u8], value_bytes: u32) -> &[u8] {
+    let end = record.len().saturating_sub(CHECKSUM_BYTES);
+    &record[end.saturating_sub(value_bytes as usize)..end]
+}
+
 /// The number of a record's headers, and its bytes from the first header on.
 fn headers_block(record: &[u8]) -> Option<(u16, &[u8])> {
     let (header, mut body) = record.split_at_checked(HEADER_BYTES)?;

@@ -270,6 +270,21 @@ rules! {
 
     /// Before, a job's children were plain publishes, and only the node that had accepted a wait knew of it.
     ParentsKnowChildren, since 6;
+
+    // Version 6: safe defaults.
+
+    /// Before, outside the preset `jobs`, the default retention dropped the messages that waited for their first consumer.
+    EveryPresetAwaitsConsumer, since 6;
+    /// Before, a group of a plain topic that was deleted and created again received its settled messages once more.
+    EveryDeletedGroupRepeatsNothing, since 6;
+    /// Before, a purge reached only the groups that existed, so a later one received everything.
+    PurgeReachesLaterGroups, since 6;
+    /// Before, partitions could be added under an ordered backlog, which later messages of its keys then overtook.
+    GrowthKeepsOrder, since 6;
+    /// Before, the preset `standard` gave up after five attempts, within half a minute.
+    StandardRetriesAsJobs, since 6;
+    /// Before, a repeated idempotency key got the first result whatever its message was.
+    RepeatsCompareContent, since 6;
 }
 
 impl Rule {

@@ -81,7 +81,8 @@ macro_rules! settings {
 }
 
 settings! {
-    Partitions = 0, "partitions", Topic, Range::Between(1, 1024), 4, "Number of partitions. It can only grow.";
+    Partitions = 0, "partitions", Topic, Range::Between(1, 1024), 4,
+        "Number of partitions. It can only grow, and not while messages wait in key order.";
     RetentionMs = 1, "retention_ms", Topic, Range::ZeroOrBetween(3_600_000, AGE_MAX_MS), 604_800_000,
         "How long a message is kept from when it is due; 0 = forever. If set, it also drops unsettled messages. \
          The default [keeps unfinished work](../guides/message-loss.md#retention).";

@@ -284,8 +284,8 @@ registry! {
         "use the position that the publish returned; an offset is the sequence minus 1";
     JobConflict = 0x001F
         [StaysOpen, Refused, RetryIsVain, Client] JOB_CONFLICT:
-        "the job is leased or settled, so it cannot be canceled or rescheduled",
-        "see its state with mortarmq jobs status";
+        "the job is leased or settled, so it cannot be canceled or rescheduled; or an idempotency key is that of another message",
+        "see its state with mortarmq jobs status; or use another key";
     StaleGeneration = 0x0020
         [StaysOpen, Refused, RetryHelps, Client] STALE_GENERATION:
         "the group's partition assignment has changed",

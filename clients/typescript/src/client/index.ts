@@ -101,9 +101,8 @@ export class Client {
   /**
    * Creates a topic. Beside the broker's settings, it takes:
    *
-   * - `preset`, which supplies the settings that nobody sets. `standard`, the default, keeps key order, backs off, and
-   *   dead-letters a message after five attempts. `simple` has no order, backoff or attempt limit. `jobs` has no order,
-   *   and retries for about a day.
+   * - `preset`, which supplies the settings that nobody sets. `standard`, the default, keeps key order, and retries for
+   *   about a day. `jobs` is the same without order. `simple` has no order, backoff or attempt limit.
    * - `default_group: false`, which omits the group `default`. If nobody reads that, its backlog only grows.
    */
   async createTopic(name: string, settings: Settings = {}): Promise<Topic> {

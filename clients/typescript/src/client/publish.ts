@@ -1,7 +1,6 @@
 /** Sends publishes, and reads where their messages are stored. */
 
-import { warn } from "../checks.js";
-import { OutcomeUnknownError } from "../errors.js";
+import { ConflictError, OutcomeUnknownError } from "../errors.js";
 import { encodeBatch, type Outgoing, type Published } from "../message.js";
 import type { Nodes } from "../nodes.js";
 import { path, send, type Request } from "../request.js";
@@ -41,14 +40,12 @@ export async function storeOnce<T>(nodes: Nodes, request: Request, identity: str
   }
 }
 
-/** Converts the response to a publish, and warns if it repeats a canceled job. */
+/** Converts the response to a publish, and throws if it repeats a canceled job. */
 export function locations(topic: string, { messages }: StoredFields): Published[] {
   const canceled = messages.find((message) => message.canceled);
   if (canceled) {
-    warn(
-      `a publish to ${topic} repeats the idempotency key of the canceled job ${canceled.id}, ` +
-        "so nothing is stored or will run; give the replacement another key",
-    );
+    const problem = `${topic}: the idempotency key is that of the canceled job ${canceled.id}`;
+    throw new ConflictError(problem, { code: "JOB_CONFLICT", remedy: "Nothing will run for it, so use another key." });
   }
 
   return messages.map(({ id, partition, offset, deduplicated = false }) => {

@@ -9,7 +9,7 @@ import { button, field } from "./widgets.js";
 
 /** @type {Record<string, string>} */
 const PRESET_HINTS = {
-  standard: "Order by key, and five attempts within about 15 seconds.",
+  standard: "Order by key, and retries for about a day.",
   jobs: "For background jobs: no order, and retries for about a day.",
   simple: "No order, attempt limit or backoff.",
   amqp: "Like a RabbitMQ queue.",

@@ -18,11 +18,6 @@ pub(crate) async fn answer(
     Segments(topic): Segments<String>,
     JsonBody(request): JsonBody<PurgeRequest>,
 ) -> RouteResult {
-    let (position, view) = change(&node, operations::Purge { topic: topic.clone(), group: request.group }).await?;
-
-    let mut response = committed(position, Dropped { dropped: view.dropped });
-    if view.dropped == 0 {
-        response.warnings.extend(node.queue().purge_warning(&topic).await);
-    }
-    json(&response)
+    let (position, view) = change(&node, operations::Purge { topic, group: request.group }).await?;
+    json(&committed(position, Dropped { dropped: view.dropped }))
 }

@@ -5,6 +5,7 @@ use mortarmq_shard::queue::QUEUE_GROUP;
 use mortarmq_shard::settings::{Defaults, Preset, Scope, Setting, SettingsPatch};
 use std::fmt::Write as _;
 
+const CURRENT: Defaults = Defaults { apply_version: APPLY_VERSION_MAX, ..Defaults::BUILD };
 const HEAD: &str = "# Topic and group settings
 
 The same keys work in `--set KEY=VALUE`, `topics set`, `groups set`, the options of DECLARE and SUB, and the admin API.
@@ -81,10 +82,9 @@ fn shown(setting: Setting, value: u64) -> String {
 
 /// The table rows of the settings in which the presets differ.
 fn preset_rows() -> String {
-    let defaults = Defaults { apply_version: APPLY_VERSION_MAX, ..Defaults::BUILD };
     let cell = |preset, setting: Setting| {
-        let topic = defaults.new_topic(preset, &SettingsPatch::default());
-        let queue = defaults.new_group(&topic, QUEUE_GROUP, &SettingsPatch::default());
+        let topic = CURRENT.new_topic(preset, &SettingsPatch::default());
+        let queue = CURRENT.new_group(&topic, QUEUE_GROUP, &SettingsPatch::default());
         if setting.scope() == Scope::Group && queue.get(setting) != topic.get(setting) {
             return format!("`{}`, only in the group `default`", shown(setting, queue.get(setting)));
         }
@@ -117,7 +117,7 @@ fn every_setting_is_on_the_page_and_nothing_else() {
             let _ = writeln!(
                 page,
                 "| `{key}` | `{}` | {takes} | {} |",
-                shown(*setting, setting.default_value()),
+                shown(*setting, CURRENT.preset_value(Preset::Standard, *setting)),
                 setting.meaning()
             );
         }

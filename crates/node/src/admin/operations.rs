@@ -3,7 +3,7 @@
 use mortarmq_admin_api::Repositioned;
 use mortarmq_calls::refusal::{failure, not_leader, unknown_topic};
 use mortarmq_calls::{Failure, QueryResponse};
-use mortarmq_shard::{Command, Outcome, Refusal, SeekTarget, State};
+use mortarmq_shard::{Command, Outcome, Refusal, Rule, SeekTarget, State};
 use mortarmq_types::{GroupId, Partition, Position, Seq, WallTime};
 use mortarmq_wire::ErrorCode;
 
@@ -72,8 +72,9 @@ pub(crate) fn purge(state: &State, topic: &str, group_name: Option<&str>) -> Res
         return Ok(vec![Command::PurgeGroup { group: find_group(state, topic, group_name)? }]);
     }
 
-    let (_, found) = state.topic_by_name(topic).ok_or_else(|| unknown_topic(topic))?;
-    Ok(found.groups.values().map(|&group| Command::PurgeGroup { group }).collect())
+    let (topic, found) = state.topic_by_name(topic).ok_or_else(|| unknown_topic(topic))?;
+    let later = state.has(Rule::PurgeReachesLaterGroups).then_some(Command::PurgeTopic { topic });
+    Ok(found.groups.values().map(|&group| Command::PurgeGroup { group }).chain(later).collect())
 }
 
 pub(crate) fn seek(state: &State, topic: &str, group_name: &str, target: SeekTarget) -> Result<Vec<Command>, Failure> {

@@ -286,8 +286,10 @@ fn p6_restart_keeps_acks_leases_and_balance() {
         rig.advance(3000).expect("no crash");
         rig.request(CONNECTION, vec![Request::Heartbeat { subscription: 1, leave: false }]).expect("no crash");
     }
-    let again: Vec<(u64, Cause)> =
+    let mut again: Vec<(u64, Cause)> =
         rig.take_deliveries().iter().map(|delivery| (number_of(delivery), delivery.cause)).collect();
+    // They have no key, so the jitter of their backoffs orders them.
+    again.sort_by_key(|(number, _)| *number);
     assert_eq!(again, [3, 4, 5].map(|number| (number, Cause::ConsumerLost)), "neither 1 nor 2 comes again (P6)");
 }
 

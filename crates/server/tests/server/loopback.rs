@@ -305,10 +305,12 @@ fn a_publish_needs_a_known_topic_and_a_usable_idempotency_key() {
     assert!(refused.text.contains("mortarmq topics create"), "{}", refused.text);
     let keyed = PublishOptions { idempotency_key: Some(b"once"), ..PublishOptions::default() };
     client.send(|out| publish_frame_with(out, topic, (0, 0), b"", b"x", keyed));
-    client.send(|out| publish_frame_with(out, topic, (7, 1), b"", b"other bytes", keyed));
+    client.send(|out| publish_frame_with(out, topic, (7, 1), b"", b"x", keyed));
     let (first, again) = (client.published(), client.published());
     assert_eq!((first.seq.get(), first.deduplicated), (1, false));
     assert_eq!((again.seq.get(), again.partition, again.deduplicated), (1, first.partition, true), "P3");
+    client.send(|out| publish_frame_with(out, topic, (7, 2), b"", b"other bytes", keyed));
+    assert_eq!(client.err().code, Some(ErrorCode::JobConflict));
     // An empty idempotency key cannot identify a retry.
     client.send(|out| {
         let at = out.len();

@@ -1,7 +1,7 @@
 //! The rules for managing a topic and for moving messages between topics. Every protocol uses them.
 //!
 //! An admin manages every topic. An owner manages its topic, with its groups and dead letters, while it holds some grant on the
-//! name. Ownership never replaces `produce` or `consume`.
+//! name. For a task, that grant must be `consume`, because its owner is whoever used it first. Ownership never replaces `produce` or `consume`.
 //!
 //! # Source
 //! docs/reference/security.md.
@@ -50,8 +50,16 @@ impl Caller {
         Ok(())
     }
 
+    /// As [`Rights::required_owner`], with the further rule for tasks.
+    pub(crate) fn required_owner(&self, catalog: &Catalog, topic: &str) -> Result<Option<&str>, Failure> {
+        if !self.rights.may(Action::Consume, topic) && catalog.is_of_task(topic) {
+            return Err(not_owner());
+        }
+        self.rights.required_owner(topic)
+    }
+
     pub(crate) fn manages(&self, catalog: &Catalog, topic: &str) -> bool {
-        self.rights.required_owner(topic).is_ok_and(|owner| owner.is_none() || owner == catalog.owner(topic))
+        self.required_owner(catalog, topic).is_ok_and(|owner| owner.is_none() || owner == catalog.owner(topic))
     }
 
     /// The listing of a topic that the caller manages.

@@ -88,7 +88,7 @@ impl Pipeline {
     /// `FORBIDDEN`.
     pub fn delete(&mut self, topic: &str) -> Result<(), Failure> {
         let name = topic.to_owned();
-        let request = match self.caller.rights.required_owner(topic)? {
+        let request = match self.caller.required_owner(&self.queue.catalog(), topic)? {
             Some(owner) => Request::DeleteOwned { name, owner: owner.to_owned() },
             None => Request::Delete { name },
         };

@@ -10,7 +10,8 @@ use super::{attach, change_group, evict};
 use crate::command::ChangeTopic;
 use crate::effect::Effect;
 use crate::outcome::{Outcome, Refusal};
-use crate::queue::QueueSettingError;
+use crate::queue::{QUEUE_GROUP, QueueSettingError};
+use crate::rule::Rule;
 use crate::settings::{Setting, SettingsPatch};
 use crate::state::links::LinkPartition;
 use crate::state::quota::Quota;
@@ -40,7 +41,26 @@ pub(super) fn check(state: &State, change: &ChangeTopic) -> Result<usize, Refusa
     let have = topic.partitions.len();
     let wanted = change.settings.get(Setting::Partitions).map_or(have, |count| usize::try_from(count).unwrap_or(have));
     check_room(state, groups(state, change.topic), wanted - have)?;
+    if wanted > have && state.has(Rule::GrowthKeepsOrder) {
+        check_order(state, topic)?;
+    }
     Ok(wanted)
+}
+
+/// New partitions move most keys, so their later messages would overtake those that wait.
+fn check_order(state: &State, topic: &Topic) -> Result<(), Refusal> {
+    if !topic.has_keys {
+        return Ok(());
+    }
+
+    let groups = topic.groups.values().map(|id| &state.groups[id]);
+    let mut ordered = groups.filter(|group| group.settings.get(Setting::Order) != 0);
+    let (group, waiting) = match ordered.find(|group| state.counters(group).depth > 0) {
+        Some(group) => (group.name.as_str(), state.counters(group).depth),
+        None if topic.groups.is_empty() && topic.settings.get(Setting::Order) != 0 => (QUEUE_GROUP, topic.unclaimed()),
+        None => return Ok(()),
+    };
+    if waiting == 0 { Ok(()) } else { Err(Refusal::OrderedBacklog { group: group.to_owned(), waiting }) }
 }
 
 /// The number of groups that gain a partition when the topic does. Its dead-letter topic grows too, so those groups count.

@@ -134,7 +134,8 @@ pub(super) fn insert(
         dead_letter_topic: None,
         allowed_sources: None,
     };
-    let listing = Listing { id, max_priority: topic.settings.max_priority(), ..Listing::default() };
+    let is_task = topic.settings.preset() == Preset::Jobs;
+    let listing = Listing { id, max_priority: topic.settings.max_priority(), is_task, ..Listing::default() };
     Arc::make_mut(&mut state.catalog).list(topic.name.clone(), listing);
     state.insert_topic(id, topic);
     state.touch(id);

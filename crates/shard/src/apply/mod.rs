@@ -236,6 +236,7 @@ fn run(state: &mut State, command: Command, copy_bytes_left: &mut u64, effects: 
         Command::LookAhead(command) => turns::look_ahead(state, command, effects),
         Command::Settle(settle) => settle::apply(state, settle, effects),
         Command::PurgeGroup { group } => purge_group::apply(state, group, effects),
+        Command::PurgeTopic { topic } => purge_group::apply_to_later(state, topic, effects),
         Command::SeekGroup { group, target } => seek_group::apply(state, group, &target, effects),
         Command::DeleteGroup { group } => delete_group::apply(state, group, effects),
         Command::ResumeMember(resume) => resume_member::apply(state, &resume),

@@ -4,7 +4,7 @@
 use super::capacity::{self, IDLE_LEAST_MS};
 use crate::command::{Publish, PublishBatch, PublishRecord, PublishRun, Room};
 use crate::effect::{AppendEffect, Effect};
-use crate::idempotency::{FirstUse, KEEP_LEAST_MS};
+use crate::idempotency::{Digest, FirstUse, IdempotencyKey, KEEP_LEAST_MS};
 use crate::outcome::{LinkError, Outcome, Published, Refusal};
 use crate::producer::{Remembered, Standing, StreamKey};
 use crate::retention::marked_time;
@@ -269,6 +269,31 @@ impl<'a> Admission<'a> {
         own.into_iter().chain(alternate).min_by_key(|first| first.commit_index)
     }
 
+    /// Whether a record repeats a stored one, or one of the `earlier` records of its batch, which it otherwise joins.
+    fn is_repeat<'r>(
+        &self,
+        record: &'r PublishRecord,
+        earlier: &mut BTreeMap<IdempotencyKey, &'r PublishRecord>,
+    ) -> Result<bool, Refusal> {
+        let Some(key) = record.idempotency_key else { return Ok(false) };
+        let window_ms = self.limits.idempotency_window_ms;
+        if self.topic.keys.find_repeat(key, self.now.cluster, window_ms, || self.digest(record))?.is_some()
+            || (record.alternate_key.is_some() && self.first_use(record).is_some())
+        {
+            return Ok(true);
+        }
+
+        match earlier.insert(key, record) {
+            Some(first) if self.digest(first) != self.digest(record) => Err(Refusal::KeyReused),
+            first => Ok(first.is_some()),
+        }
+    }
+
+    /// SQS ignores the content of a repeat.
+    fn digest(&self, record: &PublishRecord) -> Digest {
+        if self.topic.keys.is_strict { Digest::ANY } else { Digest::of(record, self.limits) }
+    }
+
     fn check_target(&self, record: &PublishRecord) -> Result<(), Refusal> {
         // The command's partition names the producer stream, so it must exist even if the record has its own.
         self.check_partition(self.requested)?;
@@ -317,9 +342,9 @@ impl<'a> Admission<'a> {
         }
         let mut round_robin = self.topic.round_robin;
         let mut added: BTreeMap<Partition, u64> = BTreeMap::new();
-        let (mut keys, mut delayed) = (BTreeSet::new(), 0);
+        let (mut keys, mut delayed) = (BTreeMap::new(), 0);
         for record in records {
-            if self.first_use(record).is_some() || record.idempotency_key.is_some_and(|key| !keys.insert(key)) {
+            if self.is_repeat(record, &mut keys)? {
                 continue;
             }
             let partition = self.topic.place(self.requested, record, &mut round_robin);
@@ -470,7 +495,7 @@ impl<'a> Admission<'a> {
     }
 
     fn remember_key(&mut self, record: &PublishRecord, partition: Partition, seq: Seq) {
-        let Some(key) = record.idempotency_key else { return };
+        let Some(key) = record.idempotency_key.map(|key| key.with(self.digest(record))) else { return };
         let keys = &mut self.topic.keys;
         let before = keys.len();
         // Evict up to two keys for each new one, so that expired keys do not accumulate.

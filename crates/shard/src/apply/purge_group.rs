@@ -1,4 +1,6 @@
 //! `PurgeGroup`: drops all unsettled messages of a group. Messages published afterwards are delivered as usual.
+//!
+//! `PurgeTopic` does the same for the groups that are created later.
 
 use super::reposition;
 use crate::effect::Effect;
@@ -6,7 +8,7 @@ use crate::outcome::{Outcome, Refusal};
 use crate::queue::QUEUE_GROUP;
 use crate::state::{State, topic_of};
 use mortarmq_delivery::RepositionCount;
-use mortarmq_types::{GroupId, Partition};
+use mortarmq_types::{GroupId, Partition, TopicIncarnation};
 
 pub(super) fn apply(state: &mut State, id: GroupId, effects: &mut Vec<Effect>) -> Outcome {
     let Some(group) = state.groups.get(&id) else { return Outcome::Refused(Refusal::UnknownGroup) };
@@ -20,4 +22,14 @@ pub(super) fn apply(state: &mut State, id: GroupId, effects: &mut Vec<Effect>) -
         let dropped = partition.purge(found.last_seq, &facts, &mut steps.left, &mut steps.affected, &mut steps.ended);
         RepositionCount { dropped, ..RepositionCount::default() }
     })
+}
+
+/// Reports messages as dropped only if the topic has no group, whose own purge would report them.
+pub(super) fn apply_to_later(state: &mut State, id: TopicIncarnation, effects: &mut Vec<Effect>) -> Outcome {
+    let Some(topic) = state.topics.get(&id) else { return Outcome::Refused(Refusal::UnknownTopic) };
+    let dropped = if topic.groups.is_empty() { topic.unclaimed() } else { 0 };
+
+    state.note_purge(id);
+    effects.push(Effect::TopicProgressed(id));
+    Outcome::Repositioned { replayed: 0, dropped, is_partial: false }
 }

@@ -218,6 +218,8 @@ commands! {
     73 => CancelTree(Box<CancelTree>), since 6;
     /// Notes that the cancel of a parent has reached its descendants.
     74 => CloseCancel(crate::parents::Parent), since 6;
+    /// Purges the groups that a topic does not have yet.
+    75 => PurgeTopic { topic: TopicIncarnation }, since 6;
 }
 
 impl Command {
@@ -274,6 +276,7 @@ impl Command {
             | Self::RedriveFromStep(_)
             | Self::DropDead(_)
             | Self::PurgeGroup { .. }
+            | Self::PurgeTopic { .. }
             | Self::SeekGroup { .. } => all,
             Self::SetDefaults(_)
             | Self::CreateTopic(_)

@@ -214,6 +214,17 @@ pub enum Refusal {
         /// The requested count.
         asked: u64,
     },
+    /// New partitions would let messages overtake earlier ones of their keys.
+    #[error(
+        "{waiting} messages wait in key order for the group {group}, and later ones would overtake them in a new \
+         partition; add partitions once they are settled"
+    )]
+    OrderedBacklog {
+        /// The name of one such group.
+        group: String,
+        /// Its unsettled messages.
+        waiting: u64,
+    },
     /// A topic with priorities would not have one partition for each.
     #[error(
         "a topic with max_priority {max_priority} has one partition for each priority from 0, and cannot have {asked}; \
@@ -265,6 +276,9 @@ pub enum Refusal {
         /// The number given.
         found: ProducerSeq,
     },
+    /// An idempotency key is repeated within its window, with another value or key.
+    #[error("the idempotency key was already used for a different message, so nothing was stored; use another key")]
+    KeyReused,
     /// Only one of producer id and sequence number is 0, or a batch's sequence numbers are not consecutive.
     #[error(
         "producer id and sequence number must both be 0 or both be nonzero, and a batch must have consecutive \

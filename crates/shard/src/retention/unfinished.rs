@@ -1,8 +1,8 @@
 //! No default deletes unfinished work, from apply version 3 on (P4).
 //!
 //! If nobody has set a topic's `retention_ms`, it stops at the first unsettled message of each group that has had a consumer. In a
-//! partition that has received a dead letter, every group counts. So it does in the preset `jobs`, until `default` has
-//! had a consumer. An `expire_idle_ms` from the cluster defaults spares the same groups, and the working groups of that preset.
+//! partition that has received a dead letter, every group counts. So it does until `default` has had a consumer. An `expire_idle_ms`
+//! from the cluster defaults spares the same groups, and the working groups of the preset `jobs`.
 
 use std::ops::Range;
 
@@ -72,7 +72,7 @@ impl State {
             && (has_outcomes || group.partitions_of(topic).any(has_work))
     }
 
-    /// Where each group stops the default retention of a partition. Jobs and dead letters in a topic without groups wait for its first.
+    /// Where each group stops the default retention of a partition. The messages of a topic without groups wait for its first.
     pub(super) fn unfinished(&self, topic: &Topic, number: usize, now: Now) -> Vec<(Option<GroupId>, Stop)> {
         if !self.has_default_retention(topic) {
             return Vec::new();
@@ -81,7 +81,9 @@ impl State {
         if topic.groups.is_empty() && partition.kept.has_dead_letters {
             return vec![(None, Stop::Found(partition.kept.first_seq))];
         }
-        if topic.groups.is_empty() && self.keeps_jobs(topic) {
+        // A plain topic that only feeds its children would otherwise grow for ever.
+        if topic.groups.is_empty() && (self.keeps_jobs(topic) || self.keeps_unread(topic) && topic.children.is_empty())
+        {
             return vec![(None, Stop::Found(partition.kept.first_unfinished()))];
         }
 
@@ -111,8 +113,13 @@ impl State {
     fn is_protected(&self, group: &Group, partition: &PartitionState) -> bool {
         let topic = &self.topics[&group.topic];
         let awaits_worker =
-            self.keeps_jobs(topic) && topic.groups.get(QUEUE_GROUP).is_none_or(|id| self.groups[id].is_unread);
+            self.keeps_unread(topic) && topic.groups.get(QUEUE_GROUP).is_none_or(|id| self.groups[id].is_unread);
         !group.is_unread || partition.kept.has_dead_letters || awaits_worker
+    }
+
+    /// Whether the default retention keeps the messages that wait for a first consumer.
+    fn keeps_unread(&self, topic: &Topic) -> bool {
+        self.has(Rule::EveryPresetAwaitsConsumer) || self.keeps_jobs(topic)
     }
 }
 

@@ -29,6 +29,14 @@ impl Defaults {
         (self.settings.source(setting) == Source::Cluster || value != setting.default_value()).then_some(value)
     }
 
+    /// The value that a topic takes from its preset. It keeps that, even if a later apply version has another.
+    #[must_use]
+    pub fn preset_value(&self, preset: Preset, setting: Setting) -> u64 {
+        let is_of_retries = matches!(setting, Setting::MaxAttempts | BASE | MAX);
+        let follows_jobs = preset == Preset::Standard && is_of_retries && self.has(Rule::StandardRetriesAsJobs);
+        if follows_jobs { Preset::Jobs } else { preset }.value_of(setting)
+    }
+
     /// The settings of a new topic. `preset` applies unless the patch names one.
     #[must_use]
     pub fn new_topic(&self, preset: Preset, patch: &SettingsPatch) -> TopicSettings {
@@ -80,7 +88,7 @@ impl Defaults {
         for &(setting, value) in patch.values.iter().filter(|(setting, _)| !setting.is_of_queue()) {
             match (value, self.explicit(setting)) {
                 (UNSET, Some(default)) => values.set(setting, default, Source::Cluster),
-                (UNSET, None) => values.set(setting, topic.preset().value_of(setting), Source::Preset),
+                (UNSET, None) => values.set(setting, self.preset_value(topic.preset(), setting), Source::Preset),
                 _ => values.set(setting, value, Source::Topic),
             }
         }

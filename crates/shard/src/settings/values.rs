@@ -10,7 +10,7 @@ use super::{Range, Setting, SettingsPatch};
 /// The values of the settings that nobody sets. The discriminant is the value of [`Setting::Preset`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Preset {
-    /// Order by key, five attempts and a backoff.
+    /// Order by key, and retries as in `Jobs`. Before apply version 6, it had five attempts.
     Standard = 0,
     /// No order, no attempt limit and no backoff.
     Simple = 1,

@@ -20,7 +20,7 @@ use bytes::{BufMut, BytesMut};
 use super::section::{Body, put_text};
 use super::{SnapshotError, StateSnapshot};
 use crate::catalog::Listing;
-use crate::settings::{Setting, SettingsPatch, Source, UNSET, Values};
+use crate::settings::{Preset, Setting, SettingsPatch, Source, UNSET, Values};
 use crate::state::State;
 
 pub(super) fn put(out: &mut BytesMut, snapshot: &StateSnapshot) {
@@ -81,10 +81,11 @@ pub(super) fn take(body: &mut Body, state: &mut State) -> Result<(), SnapshotErr
             if !topic.holds_dead_letters() {
                 state.priorities_total += usize::from(max_priority);
             }
-
-            let listing = Listing::clone(state.catalog.topic(&topic.name).expect("listed when it was read"));
-            Arc::make_mut(&mut state.catalog).list(topic.name.clone(), Listing { max_priority, ..listing });
         }
+
+        let (max_priority, is_task) = (topic.settings.max_priority(), topic.settings.preset() == Preset::Jobs);
+        let listing = Listing::clone(state.catalog.topic(&topic.name).expect("listed when it was read"));
+        Arc::make_mut(&mut state.catalog).list(topic.name.clone(), Listing { max_priority, is_task, ..listing });
 
         if flags & FLAG_QUEUE != 0 {
             let queue = take_queue(body)?;

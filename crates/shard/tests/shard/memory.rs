@@ -399,7 +399,7 @@ fn per_entry(kind: usize) -> u64 {
             let (producer_id, producer_seq) = (ProducerId::new(producer), ProducerSeq::new(sequence));
             let record = NewRecord { producer_id, producer_seq, key: b"", has_headers: false, body: b"value" };
             let times = Times { delay_ms: if kind == 1 { random.between(1 << 20, 1 << 30) } else { 0 }, ttl_ms: 0 };
-            let idempotency_key = (kind == 2).then(|| IdempotencyKey::new(u128::from(random.next_u64())));
+            let idempotency_key = (kind == 2).then(|| IdempotencyKey::of(&random.next_u64().to_be_bytes()));
             run.add_asked(
                 TOPIC,
                 Partition::ANY,

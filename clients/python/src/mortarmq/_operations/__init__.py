@@ -121,9 +121,8 @@ def create_topic(
     Args:
         exist_ok: Return an existing topic as it is. If it differs in a given `preset` or `max_priority`, this raises
             `ConflictError`. Other differences are logged.
-        preset: Supplies the settings that nobody sets. `standard`, the default, keeps key order, backs off, and
-            dead-letters a message after five attempts. `jobs` has no order, and retries for about a day. `simple` has
-            no order, backoff or attempt limit.
+        preset: Supplies the settings that nobody sets. `standard`, the default, keeps key order, and retries for
+            about a day. `jobs` is the same without order. `simple` has no order, backoff or attempt limit.
         default_group: Whether to create the group `default` now. If nobody reads it, its backlog only grows.
     """
     body = {key: value for key, value in encode_settings(settings).items() if value is not None} | {"name": name}
@@ -315,11 +314,9 @@ def store_once(request: Request, identity: str) -> Operation[Any]:
 def to_published(topic: str, fields: dict[str, Any]) -> Published:
     """Reads an element of the response to a batch produce."""
     if fields.get("canceled"):
-        log.warning(
-            "%s: nothing will run, because the idempotency key is that of the canceled job %s; use another key",
-            topic,
-            fields["id"],
-        )
+        error = ConflictError(f"{topic}: the idempotency key is that of the canceled job {fields['id']}")
+        error.code, error.remedy = "JOB_CONFLICT", "Nothing will run for it, so use another key."
+        raise error
     return Published(fields["partition"], fields["offset"] + 1, bool(fields.get("deduplicated")), fields["id"], topic)
 
 

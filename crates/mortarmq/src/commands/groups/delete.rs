@@ -4,12 +4,12 @@ use super::{GroupName, Repositioned, group_name};
 use crate::admin::{Admin, AdminArgs, Route};
 use crate::confirm::ConfirmArgs;
 use crate::errors::Failure;
-use crate::output::{RowArgs, note};
+use crate::output::RowArgs;
 
 /// Delete a consumer group and drop its unsettled messages
 ///
-/// A consumer that uses the name again starts a new group, which receives the retained messages, including acked ones. In the
-/// preset `jobs` and in a queue of AMQP or SQS, it repeats nothing. To empty a group that is still in use, run `topics purge`.
+/// A consumer that uses the name again starts a new group, which repeats nothing that this one has settled. To replay, run
+/// `groups seek`. To empty a group that is still in use, run `topics purge`.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:\n  mortarmq groups delete orders/billing")]
 pub(crate) struct Args {
@@ -30,9 +30,5 @@ pub(crate) fn run(args: &Args) -> Result<(), Failure> {
     args.confirm.ask(&format!("Delete group {topic}/{group} and drop its unsettled messages"), &args.admin.admin)?;
     let route = Route { path: &["v1", "topics", topic, "groups", group], query: &[] };
     let counts: Repositioned = Admin::new(&args.admin)?.delete_of_topic(topic, route)?;
-    note(
-        "a consumer that uses this name again starts a new group, and receives the retained messages, also acked ones, \
-         unless the topic has the preset jobs or is a queue of AMQP or SQS",
-    );
     super::print_repositioned(&counts, args.rows)
 }

@@ -3,7 +3,7 @@
 use clap::builder::NonEmptyStringValueParser;
 use mortarmq_admin_api::TopicView;
 use mortarmq_client::{Client, ErrorCode, TopicOptions};
-use mortarmq_server::Setting as Key;
+use mortarmq_server::{Preset, Setting as Key};
 use serde_json::Value;
 
 use crate::admin::{Admin, BothArgs, Method, Route};
@@ -25,8 +25,8 @@ pub(crate) struct Args {
     /// Number of partitions; defaults to the parent's, or to the cluster's setting
     #[arg(long, short, value_name = "N", default_value_t = 0, hide_default_value = true)]
     partitions: u16,
-    /// Values of unset settings: `standard` (the default) has key order, five attempts and a backoff; `simple` has none of them;
-    /// `jobs` has no order, and retries for about a day; `amqp` is like a queue of RabbitMQ
+    /// Values of unset settings: `standard` (the default) has key order, and retries for about a day; `jobs` is the same without
+    /// order; `simple` has no order, backoff or attempt limit; `amqp` is like a queue of RabbitMQ
     #[arg(long, value_name = "NAME", value_parser = preset)]
     preset: Option<Setting>,
     /// Deliver by priority, from this one (at most 255) down to 0; each priority is one partition
@@ -105,7 +105,7 @@ fn note_standard_attempts(given: &Value) {
         if value.is_none() {
             condition = ", unless the cluster's defaults differ";
         }
-        expected.insert(setting.key().to_owned(), value.unwrap_or(setting.default_value()).into());
+        expected.insert(setting.key().to_owned(), value.unwrap_or(Preset::Jobs.value_of(setting)).into());
     }
     settings::note_attempts(&expected, condition);
 }

@@ -6,11 +6,11 @@ use serde_json::json;
 use crate::admin::{Admin, AdminArgs, Route};
 use crate::confirm::ConfirmArgs;
 use crate::errors::Failure;
-use crate::output::{Cell, RowArgs, Rows, warn};
+use crate::output::{Cell, RowArgs, Rows};
 
 /// Drop a topic's unsettled messages, including leased ones
 ///
-/// Only existing groups are purged. A group that is created later still receives the retained messages.
+/// Without --group, a group that is created later also starts after them.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:\n  mortarmq topics purge orders --group billing")]
 pub(crate) struct Args {
@@ -34,9 +34,5 @@ pub(crate) fn run(args: &Args) -> Result<(), Failure> {
     let route = Route { path: &["v1", "topics", &args.topic, "purge"], query: &[] };
     let body = json!(PurgeRequest { group: args.group.clone() });
     let purged: Committed<Dropped> = Admin::new(&args.admin)?.post_of_topic(&args.topic, route, &body)?;
-    for warning in &purged.warnings {
-        warn(warning);
-    }
-
     Rows::listed(&["dropped"], args.rows).finish_with(vec![Cell::Number(purged.view.dropped)])
 }

@@ -61,7 +61,8 @@ fn one_idempotency_key_is_for_one_message() {
     assert_eq!(broker.run_with_stdin(&args, b"a\nb\n").code, Some(2));
     assert_eq!(broker.run(&["pub", "orders", "{n}", "-n", "2", "--idempotency-key", "k"]).code, Some(2));
     assert_eq!(broker.run_with_stdin(&args, b"one\n").code, Some(0));
-    assert!(broker.run_with_stdin(&args, b"two\n").stderr.contains("1 of 1 had been stored before"));
+    assert!(broker.run_with_stdin(&args, b"one\n").stderr.contains("1 of 1 had been stored before"));
+    assert!(broker.run_with_stdin(&args, b"two\n").stderr.contains("already used for a different message"));
     assert_eq!(values(&broker), "one\n");
 }
 

@@ -87,7 +87,7 @@ fn groups_follow_topic() {
 
     let warning = run(&broker, "topics set orders max_attempts=unset expire_idle_ms=1h");
     assert!(!warning.contains("orders/default expire_idle_ms"), "the backlog must not expire: {warning}");
-    assert_group(&broker, "orders/default", &["max_attempts 5 preset", "expire_idle_ms 0 preset"]);
+    assert_group(&broker, "orders/default", &["max_attempts 40 preset", "expire_idle_ms 0 preset"]);
 }
 
 #[test]

@@ -82,15 +82,15 @@ fn other_cron_dialects_get_a_warning() {
 fn views_say_how_long_attempts_last() {
     let (cluster, api) = Cluster::single();
     for (line, note) in [
-        ("topics create t", "after 5 attempts and at most 15s of backoff"),
-        ("topics create u --set max_attempts=8", "after 8 attempts and at most 1m 31s of backoff"),
+        ("topics create t", "after 40 attempts and at most 1day 5h 8m 14s of backoff"),
+        ("topics create u --set max_attempts=8", "after 8 attempts and at most 4m 14s of backoff"),
         ("topics create v --preset simple", ""),
         ("topics create w --set max_attempts=0", ""),
-        ("topics create child --parent t", "after 5 attempts and at most 15s of backoff"),
+        ("topics create child --parent t", "after 40 attempts and at most 1day 5h 8m 14s of backoff"),
         ("groups create t/g --set max_attempts=3", ""),
-        ("topics describe t", "after 5 attempts and at most 15s of backoff"),
+        ("topics describe t", "after 40 attempts and at most 1day 5h 8m 14s of backoff"),
         ("topics describe v", ""),
-        ("groups describe t/g", "after 3 attempts and at most 3s of backoff"),
+        ("groups describe t/g", "after 3 attempts and at most 6s of backoff"),
     ] {
         let done = cluster.nodes[0].run(&Vec::from_iter(line.split(' ')));
         assert!(done.code == Some(0) && done.stderr.contains(note), "{line}: {done:?}");
@@ -98,15 +98,14 @@ fn views_say_how_long_attempts_last() {
     }
 
     let created = api.post("/v1/topics", json!({"name": "x", "preset": "standard"})).expect(201).json();
-    assert_eq!(created["total_backoff_ms"], 15_000);
-    assert_eq!(api.get("/v1/topics/t/groups/g").json()["total_backoff_ms"], 3000);
+    assert_eq!(created["total_backoff_ms"], 104_894_000);
+    assert_eq!(api.get("/v1/topics/t/groups/g").json()["total_backoff_ms"], 6000);
     assert_eq!(api.get("/v1/topics/v").json().get("total_backoff_ms"), None);
 }
 
 #[test]
 fn responses_warn_of_mistakes() {
-    let (cluster, api) = Cluster::single();
-    cluster.nodes[0].rows(&["topics", "create", "bare"]);
+    let (_node, api) = Cluster::single();
     let backoff = json!({"retry_backoff_base_ms": 60_000});
     for (method, path, body, warning) in [
         ("POST", "/v1/topics", &json!({"name": "t", "schema": {"require": ["id"]}}), "'require'"),
@@ -114,11 +113,9 @@ fn responses_warn_of_mistakes() {
         ("PATCH", "/v1/topics/u", &json!({"schema": {"typ": "object"}}), "'typ'"),
         ("PATCH", "/v1/topics/t", &backoff, "at most 30000 ms"),
         ("PATCH", "/v1/topics/t/groups/default", &backoff, "at most 30000 ms"),
-        ("PATCH", "/v1/defaults", &backoff, "at most 30000 ms"),
-        ("POST", "/v1/topics/bare/purge", &json!({}), "has no group"),
+        ("PATCH", "/v1/defaults", &json!({"retry_backoff_max_ms": 500}), "at most 500 ms"),
     ] {
         let response = api.send(method, path, body.to_string()).expect_any(&[200, 201]).json();
         assert!(response["warnings"][0].as_str().is_some_and(|text| text.contains(warning)), "{path}: {response}");
     }
-    assert_eq!(api.post("/v1/topics/t/purge", json!({})).expect(200).json().get("warnings"), None);
 }

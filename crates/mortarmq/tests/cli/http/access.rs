@@ -243,6 +243,25 @@ fn ownership_needs_a_grant() {
 }
 
 #[test]
+fn the_owner_of_a_task_needs_consume_and_a_new_user_inherits_nothing() {
+    let node = Cluster::secured(1, &[]);
+    let root = &node.apis[0];
+    let grants = |actions: &[&str]| Vec::from_iter(actions.iter().map(|it| json!({"action": it, "patterns": ["*"]})));
+    let web = root.create_user("web", json!(grants(&["create", "produce"])));
+    let task = web.create("mail", json!({"preset": "jobs"}));
+    task.post("/purge", "{}").expect_refused(403, "consume");
+    task.delete().expect(403);
+    root.put("/v1/users/web/grants", json!({"grants": grants(&["consume"])})).expect(200);
+    task.post("/purge", "{}").expect(200);
+
+    root.delete("/v1/users/web").expect(204);
+    let again = json!({"username": "web", "password": "another"});
+    root.post("/v1/users", again.clone()).expect_refused(409, "topics set mail owner=");
+    root.topic("mail").patch(json!({"owner": null})).expect(200);
+    root.post("/v1/users", again).expect(201);
+}
+
+#[test]
 fn admin_transfers_ownership() {
     let node = Cluster::secured(1, &[]);
     let root = &node.apis[0];

@@ -132,7 +132,7 @@ fn p4_each_named_group_receives_every_message_from_the_earliest() {
     orders.settle(&message, "group=audit").expect(204);
     let group = orders.get("/groups/audit").expect(200).json();
     assert_fields(&group, json!({"produced": 10, "delivered": 1, "depth": 9}));
-    let settings = json!({"order": "key", "max_attempts": 5, "retry_backoff_base_ms": 1000, "max_in_flight": 0});
+    let settings = json!({"order": "key", "max_attempts": 40, "retry_backoff_base_ms": 2000, "max_in_flight": 0});
     assert_fields(&group["settings"], settings);
 }
 
@@ -144,9 +144,58 @@ fn the_first_consume_creates_the_group_default_on_a_topic_of_the_wire_protocol()
     let orders = api.topic("orders");
     orders.get("/groups/default").expect(404);
     assert_eq!(orders.take("")["payload"], "from the wire");
-    let settings = json!({"order": "key", "retry_backoff_base_ms": 1000, "max_in_flight": 0, "max_acked_ahead": 0});
+    let settings = json!({"order": "key", "retry_backoff_base_ms": 2000, "max_in_flight": 0, "max_acked_ahead": 0});
     assert_fields(&orders.get("/groups/default").expect(200).json()["settings"], settings);
     orders.produce("", "from HTTP").expect(202);
     let received = node.nodes[0].rows(&["sub", "orders", "--ack", "--group", "wire", "--count", "2"]);
     assert!(received.contains("from the wire") && received.contains("from HTTP"), "{received}");
+}
+
+#[test]
+fn p6_a_later_group_starts_after_a_purge_and_after_its_own_deletion() {
+    let (_node, api) = Cluster::single();
+    let orders = api.create("orders", json!({"default_group": false}));
+    orders.fill(3);
+    assert_eq!(orders.post("/purge", "{}").expect(200).json()["dropped"], 3);
+    assert_eq!(orders.get("").json()["unread"].as_u64().unwrap_or(0), 0);
+
+    orders.fill(2);
+    assert_eq!(orders.drain("group=billing").len(), 2);
+    api.delete("/v1/topics/orders/groups/billing").expect(200);
+    orders.fill(1);
+    assert_eq!([orders.drain("group=billing").len(), orders.drain("group=audit").len()], [1, 3]);
+}
+
+#[test]
+fn p8_partitions_are_added_only_without_an_ordered_backlog() {
+    let (_node, api) = Cluster::single();
+    for (name, settings, status) in [
+        ("ordered", json!({"preset": "standard"}), 409),
+        ("unread", json!({"preset": "standard", "default_group": false}), 409),
+        ("unordered", json!({"preset": "jobs"}), 200),
+    ] {
+        let topic = api.create(name, settings);
+        topic.produce("key=anna", "1").expect(202);
+        topic.patch(json!({"partitions": 8})).expect(status);
+        topic.drain("");
+        topic.patch(json!({"partitions": 8})).expect(200);
+    }
+}
+
+#[test]
+fn p3_an_idempotency_key_is_refused_for_another_value_or_key() {
+    let (_node, api) = Cluster::single();
+    let orders = api.create("orders", json!({}));
+    let send = |messages: &[(&str, u32, u32)]| {
+        let message = |(key, payload, delay_ms): &(&str, u32, u32)| json!({"idempotency_key": "k", "key": key, "payload": payload, "delay_ms": delay_ms});
+        orders.post("/produce/batch", json!({"messages": Vec::from_iter(messages.iter().map(message))}).to_string())
+    };
+
+    send(&[("anna", 1, 0), ("anna", 2, 0)]).expect_refused(409, "different message");
+    send(&[("anna", 1, 0), ("anna", 1, 0)]).expect(202);
+    assert_eq!(send(&[("anna", 1, 500)]).expect(202).json()["messages"][0]["deduplicated"], true);
+    for other in [("anna", 2, 0), ("ben", 1, 0)] {
+        send(&[other]).expect_refused(409, "different message");
+    }
+    assert_eq!(orders.drain("").len(), 1);
 }

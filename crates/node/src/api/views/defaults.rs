@@ -4,14 +4,21 @@ use std::collections::BTreeMap;
 
 use mortarmq_admin_api::DefaultsView;
 use mortarmq_calls::Settings;
+use mortarmq_shard::settings::Preset;
 use mortarmq_shard::settings::Source;
 use mortarmq_shard::{DefaultKey, Setting, State};
 
 pub(crate) fn view(state: &State) -> DefaultsView {
     let defaults = state.defaults();
     let is_supported = |key: &DefaultKey| !matches!(key, DefaultKey::Setting(setting) if !defaults.supports(*setting));
+    let value = |key| match key {
+        DefaultKey::Setting(setting) if defaults.explicit(setting).is_none() => {
+            defaults.preset_value(Preset::Standard, setting)
+        }
+        _ => defaults.get(key),
+    };
     let shown =
-        DefaultKey::all().filter(is_supported).map(|key| (key.key().to_owned(), key.show(defaults.get(key)))).collect();
+        DefaultKey::all().filter(is_supported).map(|key| (key.key().to_owned(), key.show(value(key)))).collect();
     let source = |setting| if defaults.explicit(setting).is_some() { Source::Cluster } else { Source::Preset };
     DefaultsView { sources: sources(&shown, source), defaults: shown }
 }

@@ -18,7 +18,7 @@ pub(crate) fn retained_messages(topic: &Topic) -> u64 {
 
 /// Messages that wait for a topic's first group. A parent has none, because its links read it.
 pub(crate) fn unread_messages(topic: &Topic) -> u64 {
-    if topic.groups.is_empty() && topic.children.is_empty() { retained_messages(topic) } else { 0 }
+    if topic.groups.is_empty() && topic.children.is_empty() { topic.unclaimed() } else { 0 }
 }
 
 pub(crate) fn list(state: &State) -> TopicsView {

@@ -231,7 +231,7 @@ fn p4_a_seek_forwards_skips_and_counts_what_it_skips() {
 }
 
 #[test]
-fn p4_recreated_group_starts_over() {
+fn p4_recreated_group_starts_after_the_deletion() {
     let mut rig = rig();
     let topic = rig.declare("orders", 2).expect("no crash");
     rig.request(CONNECTION, vec![subscribe(topic, "billing", 1, 70, 20)]).expect("no crash");
@@ -254,7 +254,7 @@ fn p4_recreated_group_starts_over() {
     assert!(rig.take_deliveries().is_empty());
     rig.request(CONNECTION, vec![subscribe(topic, "billing", 2, 71, 100)]).expect("no crash");
     let again = rig.take_deliveries();
-    assert_eq!(again.iter().map(number_of).collect::<BTreeSet<_>>(), (1..61).collect());
+    assert_eq!(again.iter().map(number_of).collect::<BTreeSet<_>>(), (51..61).collect());
     for delivery in &again {
         assert_eq!((delivery.cause, delivery.attempt.get()), (Cause::First, 1), "a group of its own");
         assert!(delivery.delivery_id > old, "P10");
@@ -262,7 +262,7 @@ fn p4_recreated_group_starts_over() {
     // Handles from the old group cannot settle messages in the new one.
     let late = rig.request(CONNECTION, vec![settle(2, &more[0], SettleKind::Ack)]).expect("no crash");
     assert!(matches!(&late[0].result, Ok(Response::Settled(codes)) if codes[0] != SettleCode::Done), "{late:?}");
-    assert_eq!(counters(&mut rig).expect("no crash"), [60, 0, 0, 60]);
+    assert_eq!(counters(&mut rig).expect("no crash"), [10, 0, 0, 10]);
 }
 
 #[test]

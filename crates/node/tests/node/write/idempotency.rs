@@ -114,7 +114,7 @@ fn rule_9_key_limit_rejects_only_new_keys() {
     let refused = replies[1000].result.as_ref().expect_err("there is no room");
     assert_eq!(refused.code, ErrorCode::QuotaExceeded);
     assert!(refused.message.contains("cannot track a new idempotency key"), "{}", refused.message);
-    let replies = rig.request(CONNECTION, vec![publish_once(topic, (0, 0), &keys[..1000], "y")]).expect("no crash");
+    let replies = rig.request(CONNECTION, vec![publish_once(topic, (0, 0), &keys[..1000], "x")]).expect("no crash");
     for (position, reply) in (1..).zip(&replies) {
         assert!(
             matches!(&reply.result, Ok(Response::Published(known)) if known.deduplicated && known.seq.get() == position),

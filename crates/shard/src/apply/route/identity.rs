@@ -9,7 +9,7 @@ use crate::apply::capacity::IDLE_LEAST_MS;
 use crate::apply::publish::{WINDOW_AT_LIMIT, judge};
 use crate::command::Route;
 use crate::exchange::{ExchangeId, RouteResult};
-use crate::idempotency::{FirstUse, IdempotencyKey, KEEP_LEAST_MS};
+use crate::idempotency::{Digest, FirstUse, IdempotencyKey, KEEP_LEAST_MS};
 use crate::outcome::Refusal;
 use crate::placement::NUMBER_MAX;
 use crate::producer::{Remembered, Standing, StreamKey};
@@ -22,7 +22,7 @@ pub(super) struct Identity {
     content_hash: u64,
     /// The number of results that the stream must remember.
     pub(super) window: usize,
-    key: Option<(ExchangeId, IdempotencyKey)>,
+    key: Option<(ExchangeId, IdempotencyKey, Digest)>,
     /// Whether the stream is a session's, and spans several shards.
     is_spread: bool,
     /// The unresolved number that it must then follow, if any.
@@ -48,7 +48,7 @@ impl Identity {
         };
 
         let key = match route.record.idempotency_key {
-            Some(key) => Some((entry()?, scoped(key, route))),
+            Some(key) => Some((entry()?, scoped(key, route), Digest::of(&route.record, state.defaults()))),
             None => None,
         };
 
@@ -90,13 +90,14 @@ impl Identity {
 
     /// The first result for the idempotency key; `None` if the key is new and can be remembered.
     pub(super) fn find_key(&self, state: &State) -> Result<Option<RouteResult>, Refusal> {
-        let Some((holder, key)) = self.key else { return Ok(None) };
+        let Some((holder, key, digest)) = self.key else { return Ok(None) };
         let defaults = state.defaults();
 
-        let first = state.routing.traffic.get(&holder).and_then(|traffic| {
-            traffic.keys.find(key, state.read_clock(traffic.clock).cluster, defaults.idempotency_window_ms)
+        let first = state.routing.traffic.get(&holder).map(|traffic| {
+            let now = state.read_clock(traffic.clock).cluster;
+            traffic.keys.find_repeat(key, now, defaults.idempotency_window_ms, || digest)
         });
-        match first {
+        match first.transpose()?.flatten() {
             Some(first) => Ok(Some(RouteResult::unpack(first.partition, first.seq))),
             None if state.has_room() => Ok(None),
             None => Err(Refusal::KeyQuota { limit: defaults.state_entries_max }),
@@ -121,7 +122,7 @@ impl Identity {
     }
 
     pub(super) fn remember_key(&self, state: &mut State, result: RouteResult) {
-        let Some((holder, key)) = self.key else { return };
+        let Some((holder, key, digest)) = self.key else { return };
         // A client retries with the same key until the queue has room.
         if matches!(result, RouteResult::QueueFull { .. } | RouteResult::Partial { copies: 0, .. }) {
             return;
@@ -132,7 +133,7 @@ impl Identity {
         let window_ms = state.defaults().idempotency_window_ms.max(KEEP_LEAST_MS);
         state.change_route_keys(holder, |keys, now| {
             keys.forget(now, window_ms, 2);
-            keys.remember(key, FirstUse { partition, seq, commit_index, at: now, place: 0 });
+            keys.remember(key.with(digest), FirstUse { partition, seq, commit_index, at: now, place: 0 });
         });
     }
 }

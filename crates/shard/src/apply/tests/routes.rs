@@ -165,7 +165,7 @@ fn full_shard_evicts_only_old_routes() {
 
     bench.time_ms = 59_999;
     assert_eq!(bench.send_route(message(2, 1)), Outcome::Refused(Refusal::ProducerQuota { limit: 2 }));
-    assert_eq!(bench.send_route(keyed(2)), Outcome::Refused(Refusal::KeyQuota { limit: 2 }));
+    assert_eq!(bench.send_route(keyed(2 << 32)), Outcome::Refused(Refusal::KeyQuota { limit: 2 }));
     assert_eq!(bench.send_route(keyed(1)), repeat(BOTH));
 
     bench.time_ms = 600_000;

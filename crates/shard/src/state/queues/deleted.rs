@@ -1,18 +1,18 @@
-//! Deleting a group of a work queue repeats nothing, from apply version 5 on (P6).
+//! A new group receives nothing that a deleted group of its name had settled, or that was purged from its topic (P6).
 //!
-//! A consumer creates its group again with its next poll. So the group `default` cannot be deleted once it has had a consumer,
-//! which also keeps the outcomes of its jobs. Any other group, and one that expires, leaves its name. The next group of that name starts
-//! after the messages that it had settled or that were dropped with it.
+//! A consumer creates its group again with its next poll. So the group `default` of a work queue cannot be deleted once it has had a
+//! consumer, which also keeps the outcomes of its jobs. Any other group, and one that expires, leaves its name. The next group of that
+//! name starts after the messages that it had settled or that were dropped with it. A purge leaves [`EVERY_NAME`].
 
 use mortarmq_delivery::GroupPartition;
-use mortarmq_types::{GroupId, KeyHash, Seq};
+use mortarmq_types::{GroupId, KeyHash, Seq, TopicIncarnation};
 
 use crate::queue::QUEUE_GROUP;
 use crate::record::key_hash;
 use crate::retention::Kept;
 use crate::rule::Rule;
 use crate::settings::Preset;
-use crate::state::{Group, PartitionState, State, topic_of};
+use crate::state::{Group, PartitionState, State, Topic, topic_of};
 
 /// A deleted group, in one partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -26,8 +26,9 @@ pub(crate) struct DeletedGroup {
 impl Kept {
     /// The earliest message for a new group of this name.
     pub(crate) fn earliest_for(&self, group: &str) -> Seq {
-        let name = key_hash(group.as_bytes());
-        self.deleted_groups.iter().find(|deleted| deleted.name == name).map_or(self.first_seq, |deleted| deleted.end)
+        let names = [key_hash(group.as_bytes()), EVERY_NAME];
+        let ends = self.deleted_groups.iter().filter(|deleted| names.contains(&deleted.name));
+        ends.map(|deleted| deleted.end).fold(self.first_seq, Seq::max)
     }
 
     /// The first message that waits for a group, in a topic that has none.
@@ -44,6 +45,14 @@ impl PartitionState {
     }
 }
 
+impl Topic {
+    /// The number of messages that a missing group `default` would start with.
+    #[must_use]
+    pub fn unclaimed(&self) -> u64 {
+        self.partitions.iter().map(|it| it.last_seq.next().above(it.kept.earliest_for(QUEUE_GROUP))).sum()
+    }
+}
+
 impl State {
     /// Whether a group is the `default` of a work queue, and has had a consumer.
     pub(crate) fn is_queue_in_use(&self, group: &Group) -> bool {
@@ -54,12 +63,19 @@ impl State {
     pub(crate) fn note_deletion(&mut self, id: GroupId) {
         let group = &self.groups[&id];
         let counters = self.counters(group);
-        if !self.is_of_work_queue(group) || counters.delivered + counters.dropped + counters.dlq == 0 {
-            return;
+        let is_remembered = self.has(Rule::EveryDeletedGroupRepeatsNothing) || self.is_of_work_queue(group);
+        if is_remembered && counters.delivered + counters.dropped + counters.dlq > 0 {
+            self.end_name(group.topic, key_hash(group.name.as_bytes()));
         }
+    }
 
-        let name = key_hash(group.name.as_bytes());
-        let topic = topic_of(&mut self.topics, group.topic).expect("invariant 1: a group's topic exists");
+    /// Makes every later group of a topic start after its present messages.
+    pub(crate) fn note_purge(&mut self, id: TopicIncarnation) {
+        self.end_name(id, EVERY_NAME);
+    }
+
+    fn end_name(&mut self, id: TopicIncarnation, name: KeyHash) {
+        let topic = topic_of(&mut self.topics, id).expect("looked up by the caller");
         for number in 0..topic.partitions.len() {
             let end = topic.partitions[number].last_seq.next();
             if end == topic.partitions[number].kept.first_seq {
@@ -67,9 +83,10 @@ impl State {
             }
 
             let deleted = &mut topic.partition_mut(number).expect("counted above").kept.deleted_groups;
-            deleted.retain(|earlier| earlier.name != name);
+            deleted.retain(|earlier| earlier.name != name && name != EVERY_NAME);
             if deleted.len() == DELETED_GROUPS_MAX {
-                deleted.remove(0);
+                // A purge has removed all earlier names, so it can only be first.
+                deleted.remove(usize::from(deleted[0].name == EVERY_NAME));
             }
             deleted.push(DeletedGroup { name, end });
         }
@@ -83,5 +100,7 @@ impl State {
     }
 }
 
+/// Stands for all groups. It is the hash of the empty name, which no group has.
+const EVERY_NAME: KeyHash = KeyHash::NONE;
 /// The most names that a partition remembers (4 KiB).
 pub(crate) const DELETED_GROUPS_MAX: usize = 256;

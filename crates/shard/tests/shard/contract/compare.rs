@@ -83,6 +83,7 @@ fn compare_catalog(model: &Model, state: &State) -> Verdict {
         let schemas = topic.schemas.iter().map(|schema| schema.as_str().into()).collect();
         let expected = Listing {
             is_placeholder: false,
+            is_task: topic.settings.preset() == mortarmq_shard::settings::Preset::Jobs,
             rewinds: Vec::new(),
             is_locked: state.topics.get(id).is_some_and(|topic| topic.lifetime.lock.is_some()),
             id: *id,

@@ -176,8 +176,10 @@ impl World {
 fn other_traffic(topic: TopicIncarnation, fills_shard: bool) -> BatchBuilder {
     let publish = |batch: &mut BatchBuilder, seqs: Range<u64>| {
         for seq in seqs {
-            let extras =
-                PublishExtras { idempotency_key: Some(IdempotencyKey::new(seq.into())), ..PublishExtras::default() };
+            let extras = PublishExtras {
+                idempotency_key: Some(IdempotencyKey::new(u128::from(seq) << 32)),
+                ..PublishExtras::default()
+            };
             batch.add_run(&filler(topic, Partition::ANY, ProducerId::MAX, seq, extras));
         }
     };

@@ -43,6 +43,27 @@ fn p4_default_retention_waits_for_consumer() {
 }
 
 #[test]
+fn p4_default_retention_waits_for_the_first_consumer_from_version_6() {
+    for (apply_version, first_seq) in [(5, 6), (6, 1)] {
+        for groups in [&[][..], &[create_unread()]] {
+            let mut bench = Bench::without_groups(&[version(apply_version)], &[]);
+            bench.run(groups);
+            bench.store(5, b"a", Times::default());
+            assert_eq!(bench.trim_at(YEAR_MS), first_seq, "version {apply_version}, {groups:?}");
+        }
+    }
+}
+
+#[test]
+fn a_purge_frees_a_topic_without_groups() {
+    let mut bench = Bench::without_groups(&[version(6)], &[]);
+    bench.store(3, b"a", Times::default());
+    bench.run(&[Command::PurgeTopic { topic: TOPIC }]);
+    bench.store(2, b"a", Times::default());
+    assert_eq!(bench.trim_at(YEAR_MS), 4);
+}
+
+#[test]
 fn explicit_limits_drop() {
     for (setting, ms) in [(Setting::RetentionMs, WEEK_MS), (Setting::TtlMs, 2 * WEEK_MS)] {
         let mut bench = consumed(&[(setting, ms)]);

@@ -459,6 +459,7 @@ impl Model {
             | Command::RedriveFromStep(_)
             | Command::Declare(_)
             | Command::Wake(_)
+            | Command::PurgeTopic { .. }
             | Command::CancelTree(_)
             | Command::CloseCancel(_) => too_new(),
             Command::SetClusterId(_) => unreachable!("no history sets a cluster id"),

@@ -89,7 +89,7 @@ fn route(model: &Model, exchange: &str, random: &mut Rng) -> Command {
         priority: random.below(4) as u8,
         unresolved,
         times: Times { delay_ms: *random.pick(&[0, 0, 0, 0, 0, 500]), ttl_ms: *random.pick(&[0, 0, 1000, 2000]) },
-        idempotency_key: random.one_in(6).then(|| IdempotencyKey::new(random.below(3).into())),
+        idempotency_key: random.one_in(6).then(|| IdempotencyKey::of(&random.below(3).to_be_bytes())),
         ..NewRoute::new(exchange, &keys, record, RecordSizes::of_value(size))
     };
     Command::Route(Route::new(&route).expect("the keys are short"))
