@@ -141,7 +141,9 @@ impl Keys {
         digest: impl FnOnce() -> Digest,
     ) -> Result<Option<FirstUse>, Refusal> {
         match self.find_stored(key, now, window_ms) {
-            Some((stored, _)) if stored != key && stored != key.with(digest()) => Err(Refusal::KeyReused),
+            Some((stored, _)) if stored != key && ![key, stored].contains(&key.with(digest())) => {
+                Err(Refusal::KeyReused)
+            }
             found => Ok(found.map(|(_, first)| first)),
         }
     }

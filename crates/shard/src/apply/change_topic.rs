@@ -54,10 +54,12 @@ fn check_order(state: &State, topic: &Topic) -> Result<(), Refusal> {
     }
 
     let groups = topic.groups.values().map(|id| &state.groups[id]);
-    let mut ordered = groups.filter(|group| group.settings.get(Setting::Order) != 0);
+    let read = groups.filter(|group| !group.is_unread || state.awaits_consumer(topic, &group.name));
+    let mut ordered = read.filter(|group| group.settings.get(Setting::Order) != 0);
+    let awaits_group = topic.groups.is_empty() && state.awaits_consumer(topic, QUEUE_GROUP);
     let (group, waiting) = match ordered.find(|group| state.counters(group).depth > 0) {
         Some(group) => (group.name.as_str(), state.counters(group).depth),
-        None if topic.groups.is_empty() && topic.settings.get(Setting::Order) != 0 => (QUEUE_GROUP, topic.unclaimed()),
+        None if awaits_group && topic.settings.get(Setting::Order) != 0 => (QUEUE_GROUP, topic.unclaimed()),
         None => return Ok(()),
     };
     if waiting == 0 { Ok(()) } else { Err(Refusal::OrderedBacklog { group: group.to_owned(), waiting }) }

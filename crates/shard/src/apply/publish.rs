@@ -289,9 +289,10 @@ impl<'a> Admission<'a> {
         }
     }
 
-    /// SQS ignores the content of a repeat.
+    /// SQS ignores the content of a repeat. Only its deduplication ids have an alternate.
     fn digest(&self, record: &PublishRecord) -> Digest {
-        if self.topic.keys.is_strict { Digest::ANY } else { Digest::of(record, self.limits) }
+        let is_of_sqs = self.topic.keys.is_strict || record.alternate_key.is_some();
+        if is_of_sqs { Digest::ANY } else { Digest::of(record, self.limits) }
     }
 
     fn check_target(&self, record: &PublishRecord) -> Result<(), Refusal> {

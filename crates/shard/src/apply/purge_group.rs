@@ -2,7 +2,7 @@
 //!
 //! `PurgeTopic` does the same for the groups that are created later.
 
-use super::reposition;
+use super::{delayed, reposition};
 use crate::effect::Effect;
 use crate::outcome::{Outcome, Refusal};
 use crate::queue::QUEUE_GROUP;
@@ -27,9 +27,11 @@ pub(super) fn apply(state: &mut State, id: GroupId, effects: &mut Vec<Effect>) -
 /// Reports messages as dropped only if the topic has no group, whose own purge would report them.
 pub(super) fn apply_to_later(state: &mut State, id: TopicIncarnation, effects: &mut Vec<Effect>) -> Outcome {
     let Some(topic) = state.topics.get(&id) else { return Outcome::Refused(Refusal::UnknownTopic) };
-    let dropped = if topic.groups.is_empty() { topic.unclaimed() } else { 0 };
+    let (dropped, partitions) =
+        if topic.groups.is_empty() { (topic.unclaimed(), topic.partitions.len()) } else { (0, 0) };
 
     state.note_purge(id);
+    (0..partitions).for_each(|number| delayed::forget_without(state, id, number));
     effects.push(Effect::TopicProgressed(id));
     Outcome::Repositioned { replayed: 0, dropped, is_partial: false }
 }

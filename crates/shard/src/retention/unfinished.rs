@@ -81,9 +81,7 @@ impl State {
         if topic.groups.is_empty() && partition.kept.has_dead_letters {
             return vec![(None, Stop::Found(partition.kept.first_seq))];
         }
-        // A plain topic that only feeds its children would otherwise grow for ever.
-        if topic.groups.is_empty() && (self.keeps_jobs(topic) || self.keeps_unread(topic) && topic.children.is_empty())
-        {
+        if topic.groups.is_empty() && self.awaits_consumer(topic, QUEUE_GROUP) {
             return vec![(None, Stop::Found(partition.kept.first_unfinished()))];
         }
 
@@ -112,14 +110,16 @@ impl State {
 
     fn is_protected(&self, group: &Group, partition: &PartitionState) -> bool {
         let topic = &self.topics[&group.topic];
-        let awaits_worker =
-            self.keeps_unread(topic) && topic.groups.get(QUEUE_GROUP).is_none_or(|id| self.groups[id].is_unread);
+        let awaits_worker = self.awaits_consumer(topic, &group.name)
+            && topic.groups.get(QUEUE_GROUP).is_none_or(|id| self.groups[id].is_unread);
         !group.is_unread || partition.kept.has_dead_letters || awaits_worker
     }
 
-    /// Whether the default retention keeps the messages that wait for a first consumer.
-    fn keeps_unread(&self, topic: &Topic) -> bool {
-        self.has(Rule::EveryPresetAwaitsConsumer) || self.keeps_jobs(topic)
+    /// Whether a group without a consumer can still expect one. Most topics get `default` unasked, so that of a plain topic cannot,
+    /// once another group or a link reads the topic.
+    pub(crate) fn awaits_consumer(&self, topic: &Topic, group: &str) -> bool {
+        let is_bypassed = group == QUEUE_GROUP && (topic.has_read_group || !topic.children.is_empty());
+        self.keeps_jobs(topic) || (self.has(Rule::EveryPresetAwaitsConsumer) && !is_bypassed)
     }
 }
 

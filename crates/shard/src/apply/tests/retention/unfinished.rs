@@ -55,9 +55,24 @@ fn p4_default_retention_waits_for_the_first_consumer_from_version_6() {
 }
 
 #[test]
+fn an_unread_default_holds_nothing_back_beside_a_group_that_is_read() {
+    let Command::CreateGroup(create) = create_unread() else { unreachable!() };
+    for (group, first_seq) in [("default", 6), ("shipping", 1)] {
+        let mut bench = Bench::without_groups(&[version(6)], &[]);
+        bench.run(&[
+            join("billing", MEMBER),
+            Command::CreateGroup(CreateGroup { group: group.into(), ..create.clone() }),
+        ]);
+        bench.store(5, b"a", Times::default());
+        settle_next(&mut bench, 5, &SettleKind::Ack);
+        assert_eq!(bench.trim_at(YEAR_MS), first_seq, "{group}");
+    }
+}
+
+#[test]
 fn a_purge_frees_a_topic_without_groups() {
     let mut bench = Bench::without_groups(&[version(6)], &[]);
-    bench.store(3, b"a", Times::default());
+    bench.store(3, b"a", Times { delay_ms: 2 * YEAR_MS, ttl_ms: 0 });
     bench.run(&[Command::PurgeTopic { topic: TOPIC }]);
     bench.store(2, b"a", Times::default());
     assert_eq!(bench.trim_at(YEAR_MS), 4);
