@@ -365,13 +365,13 @@ class TestIdempotent:
 
     def test_key_with_other_arguments_is_rejected(self, app, database, payments):
         @app.task
-        @idempotent(key=lambda order, amount: order, using=database, scope="other arguments")
-        def charge(order: int, amount: int) -> None:
-            payments.create(amount=amount)
+        @idempotent(key=lambda order, amounts: order, using=database, scope="other arguments")
+        def charge(order: int, amounts: set[int]) -> None:
+            payments.create(amount=sum(amounts))
 
-        charge.enqueue(1, 10)
+        charge.enqueue(1, {10})
         app.drain()
-        job = charge.enqueue(1, 20)
+        job = charge.enqueue(1, {20})
         app.drain(raise_errors=False)
         assert ("other arguments" in job.status()["last_error"], payments.count()) == (True, 1)
 

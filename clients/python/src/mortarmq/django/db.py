@@ -3,7 +3,7 @@
 import functools
 import inspect
 import json
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager, suppress
 from typing import Any, ParamSpec, TypeVar, cast
 from uuid import UUID
@@ -12,7 +12,7 @@ from django.core.serializers.json import DjangoJSONEncoder
 from django.db import DEFAULT_DB_ALIAS, InterfaceError, NotSupportedError, OperationalError, connections, transaction
 from django.db.backends.base.base import BaseDatabaseWrapper
 
-from .._consumer.handler import MAY_SKIP, IdempotentCall, mark_outage
+from .._consumer.handler import DECLARE_TASK, MAY_SKIP, IdempotentCall, mark_outage
 from .._database import check_finished, key_text
 from .._database.decorator import first_result, scope_problem
 from .._database.sql import find_transaction_control
@@ -27,7 +27,7 @@ from .._database.table import (
     add_columns_in_sqlite,
 )
 from ..tasks import current_job
-from ..tasks._codec import result_converter
+from ..tasks._definition import Definition
 from ..tasks._key import derive_key
 
 P = ParamSpec("P")
@@ -57,54 +57,66 @@ def idempotent(
         signature = inspect.signature(function)
         if scope is None:
             raise TypeError(scope_problem(f"{function.__module__}.{function.__qualname__}"))
+        outcomes = _Outcomes(function)
 
         @functools.wraps(function)
         def apply_once(*args: P.args, **kwargs: P.kwargs) -> R | None:
             # A task is called with keywords, and `key` may name its parameters differently.
             call = signature.bind(*args, **kwargs)
-            digest = _digest(call.arguments) if current_job() else None
+            digest = outcomes.digest(call) if current_job() else None
             call.apply_defaults()
             record = (scope, key_text(key(*call.args, **call.kwargs)))
 
             connection = connections[using]
             with ExitStack() as stack:
                 if not _begin(stack, connection, record, has_outcome=bool(digest)):
-                    return _replay(connection, record, digest, function) if digest else None
+                    return cast(R, outcomes.replay(connection, record, digest)) if digest else None
                 with _confined_to_transaction(connection), IdempotentCall():
                     check_finished(current_job(), result := function(*args, **kwargs))
                 if digest:
-                    _execute(connection, STORE_OUTCOME, (digest, _encode(result, function), *record))
+                    _execute(connection, STORE_OUTCOME, (digest, outcomes.encode(result), *record))
                 return result
 
-        setattr(apply_once, MAY_SKIP, True)
+        vars(apply_once).update({MAY_SKIP: True, DECLARE_TASK: outcomes.declare})
         return apply_once
 
     return decorate
 
 
-def _digest(arguments: Mapping[str, object]) -> str:
-    """Leaves out the values without a JSON form, such as Django's `context`."""
-    plain = {}
-    for name, value in arguments.items():
+class _Outcomes:
+    """Converts the arguments and the result of a function. Those of Django's own tasks are plain JSON."""
+
+    def __init__(self, function: Callable[..., object]) -> None:
+        self._name = function.__name__
+        self._task: Definition | None = None
+
+    def declare(self, task: Definition) -> None:
+        self._task = task
+
+    def digest(self, call: inspect.BoundArguments) -> str:
+        if self._task:
+            return self._task.digest(call.arguments)
+
+        plain = {}
+        for name, value in call.arguments.items():
+            # Django's `context` has no JSON form.
+            with suppress(TypeError, ValueError):
+                if value != call.signature.parameters[name].default:
+                    plain[name] = json.loads(json.dumps(value, cls=DjangoJSONEncoder, allow_nan=False))
+        return derive_key("", plain)
+
+    def encode(self, result: object) -> str | None:
+        """A result without a JSON form does not fail its job, so it must not undo the effect."""
         with suppress(TypeError, ValueError):
-            plain[name] = json.loads(json.dumps(value, cls=DjangoJSONEncoder, allow_nan=False))
-    return derive_key("", plain)
+            return json.dumps(self._task.codec.encode_result(result) if self._task else result)
+        return None
 
-
-def _encode(result: object, function: Callable[..., object]) -> str | None:
-    """A result without a JSON form does not fail its job, so it must not undo the effect."""
-    with suppress(TypeError, ValueError):
-        return json.dumps(result_converter(function, "the result").encode(result))
-    return None
-
-
-def _replay(
-    connection: BaseDatabaseWrapper, record: tuple[str, str], digest: str, function: Callable[..., R]
-) -> R | None:
-    with connection.cursor() as cursor:
-        cursor.execute(READ_OUTCOME, record)
-        text = first_result(function.__name__, record, digest, cursor.fetchone())
-    return None if text is None else cast(R, result_converter(function, "the result").decode(json.loads(text)))
+    def replay(self, connection: BaseDatabaseWrapper, record: tuple[str, str], digest: str) -> Any:
+        with connection.cursor() as cursor:
+            cursor.execute(READ_OUTCOME, record)
+            text = first_result(self._name, record, digest, cursor.fetchone())
+        result = None if text is None else json.loads(text)
+        return self._task.codec.decode_result(result) if self._task else result
 
 
 def _begin(stack: ExitStack, connection: BaseDatabaseWrapper, record: tuple[str, str], *, has_outcome: bool) -> bool:
