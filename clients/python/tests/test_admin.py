@@ -30,7 +30,7 @@ def test_a_topic_is_created_listed_changed_and_deleted(client, style, monkeypatc
     assert [client.create_topic(name, partitions=2, max_attempts=3)["name"] for name in names] == names
     assert set(names) <= {topic["name"] for topic in client.list_topics()}
     settings = client.get_group(names[0])["settings"]
-    assert (settings["order"], settings["max_attempts"], settings["retry_backoff_base_ms"]) == ("key", 3, 1000)
+    assert (settings["order"], settings["max_attempts"], settings["retry_backoff_base_ms"]) == ("key", 3, 2000)
 
     with pytest.raises(ConflictError, match="exist_ok"):
         client.create_topic(names[0])
@@ -121,14 +121,14 @@ def test_presets_and_unsetting(client, topic):
         group = client.get_group(name)
         return group["settings"]["max_attempts"], group["sources"]["max_attempts"]
 
-    assert attempts(topic) == (5, "preset")
+    assert attempts(topic) == (40, "preset")
     client.update_group(topic, max_attempts=2)
     client.update_topic(topic, max_attempts=3)
     assert attempts(topic) == (2, "group")
     client.update_group(topic, max_attempts=None)
     assert attempts(topic) == (3, "topic")
     client.update_topic(topic, max_attempts=None)
-    assert attempts(topic) == (5, "preset")
+    assert attempts(topic) == (40, "preset")
 
     with pytest.raises(InvalidRequestError, match="preset"):
         client.create_topic(f"{topic}-simple", preset="simpel")

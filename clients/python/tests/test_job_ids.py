@@ -147,6 +147,17 @@ def test_an_idempotency_key_of_another_message_or_of_a_canceled_job_is_refused(c
     with pytest.raises(ConflictError, match=f"canceled job {first.id}"):
         client.publish(topic, 1, idempotency_key="k")
 
+    batch = client.publish_batch(topic, [Outgoing(1, idempotency_key="k"), Outgoing(2)])
+    assert [it.deduplicated for it in batch] == [True, False]
+
+
+def test_a_repeated_call_may_order_its_keywords_and_sets_differently(app):
+    @app.task
+    def pay(order: int, tags: set[int]) -> None: ...
+
+    once = pay.options(idempotency_key="k")
+    assert once.enqueue(order=1, tags={0, 8}).id == once.enqueue(tags={8, 0}, order=1).id
+
 
 def test_timestamp_as_a_duration_is_refused(client, topic):
     job = client.publish(topic, 1, delay=10 * 365 * 86_400)

@@ -200,17 +200,18 @@ def test_task_is_not_served_without_the_grant_for_its_limits(clients, serve, cap
 
 
 @pytest.mark.timeout(240)
-def test_task_is_not_served_while_its_schedule_keeps_its_limits_out(mortarmq_client, serve):
+def test_task_has_its_limits_although_there_is_no_room_for_its_schedule_yet(mortarmq_client, serve, caplog):
     client = mortarmq_client
-    for name in ("mail", "other"):
-        client.create_topic(name, preset="jobs")
+    client.create_topic("mail", preset="jobs")
     with ThreadPoolExecutor(50) as threads:
         list(threads.map(lambda user: client.set_schedule("mail", f"user{user}", {}, cron="@yearly"), range(1000)))
 
-    _, held = assert_serves_only_other(serve, declare(client, cron="@yearly", max_leases=1)[0], client)
-    client.delete_schedule("mail", "user0")
-    assert client.job(held, wait=30)["state_name"] == "done"
+    serve(declare(client, cron="@yearly", max_leases=1)[0])
+    until(lambda: "runs without its schedule" in caplog.text)
     assert client.get_group("mail")["settings"]["max_leases"] == 1
+
+    client.delete_schedule("mail", "user0")
+    until(lambda: any(it["name"] == "task" for it in client.schedules("mail")))
 
 
 def test_unique_needs_no_ownership(clients):

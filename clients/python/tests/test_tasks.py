@@ -127,7 +127,7 @@ def test_priority_and_idempotency_key(app):
     record = app.task(lambda text: seen.append(text), name="record", max_priority=2)
     record.enqueue("low")
     urgent = record.options(priority=2).options(idempotency_key="k")
-    assert urgent.enqueue("high") == urgent.enqueue("repeat")
+    assert urgent.enqueue("high") == urgent.enqueue("high")
 
     app.drain()
     assert seen == ["high", "low"]

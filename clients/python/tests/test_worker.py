@@ -33,6 +33,7 @@ def counters(client, topic):
 
 
 def test_an_exception_nacks_with_its_text_until_the_message_is_a_dead_letter(client, topic, drain):
+    client.update_topic(topic, max_attempts=5)
     client.publish_batch(topic, ["good", "bad"])
     calls = []
 

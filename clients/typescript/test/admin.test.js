@@ -11,7 +11,7 @@ test("a topic is created, listed, changed and deleted", async () => {
   await client.createTopic("orders", { partitions: 2, max_attempts: 3 });
   assert((await client.listTopics()).some(({ name }) => name === "orders"));
   const { order, max_attempts, retry_backoff_base_ms } = (await client.getGroup("orders")).settings;
-  assert.deepEqual([order, max_attempts, retry_backoff_base_ms], ["key", 3, 1000]);
+  assert.deepEqual([order, max_attempts, retry_backoff_base_ms], ["key", 3, 2000]);
 
   await assert.rejects(client.createTopic("orders"), ConflictError);
   assert.equal((await client.ensureTopic("orders", { partitions: 9 })).partitions, 2);
@@ -130,7 +130,7 @@ test("presets and unsetting", async () => {
   const attempts = ({ settings, sources }) => [settings.max_attempts, sources.max_attempts];
 
   assert.deepEqual(attempts(await client.updateGroup(topic, "default", { max_attempts: 2 })), [2, "group"]);
-  assert.deepEqual(attempts(await client.updateGroup(topic, "default", { max_attempts: null })), [5, "preset"]);
+  assert.deepEqual(attempts(await client.updateGroup(topic, "default", { max_attempts: null })), [40, "preset"]);
   assert.deepEqual(attempts(await client.getGroup(await newTopic({ preset: "simple" }))), [0, "preset"]);
   await assert.rejects(newTopic({ preset: "simpel" }), /preset/);
 });

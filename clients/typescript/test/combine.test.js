@@ -42,8 +42,11 @@ test("a value is sent as it was at the call", async () => {
 
 test("P3: calls with one idempotency key store one message", async () => {
   const topic = await newTopic();
-  const results = await all(client, topic, ["a", "b"], { idempotencyKey: "k" });
+  const results = await all(client, topic, ["a", "a"], { idempotencyKey: "k" });
   assert.deepEqual([results.map((it) => it.deduplicated), await texts(topic)], [[false, true], ["a"]]);
+
+  const [repeat, other] = await all(client, topic, ["a", "b"], { idempotencyKey: "k" });
+  assert.deepEqual([repeat.deduplicated, other.code], [true, "JOB_CONFLICT"]);
 });
 
 test("P2: an invalid or oversized message fails alone", async () => {

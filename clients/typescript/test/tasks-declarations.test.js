@@ -57,15 +57,22 @@ test("no option of an app is ignored", () => {
   assert.throws(() => new App({ logger: {} }), /logger must have/);
 });
 
-test("two apps without a name that declare one task get a warning", async (t) => {
+test("a second project without a name is refused, and with `name: null` gets a warning", async (t) => {
   const name = newName();
   await deploy(t, name, { cron: "0 3 * * *" });
+  const startProject = (options) => {
+    const source = `import { App } from "${new URL("../dist/tasks/index.js", import.meta.url)}";
+      export const app = new App(${options});
+      app.task("${name}", () => {});`;
+    const directory = writeFiles(t, { "tasks.mjs": source, "package.json": '{ "name": "shop" }' });
+    return startNode(t, directory, COMMAND, "tasks.mjs");
+  };
 
-  const source = `import { App } from "${new URL("../dist/tasks/index.js", import.meta.url)}";
-    export const app = new App();
-    app.task("${name}", () => {});`;
-  const directory = writeFiles(t, { "tasks.mjs": source, "package.json": '{ "name": "shop" }' });
-  const worker = startNode(t, directory, COMMAND, "tasks.mjs");
+  const refused = startProject("");
+  assert.equal(await refused.exited, 1);
+  assert.match(refused.output, /name: null/);
+
+  const worker = startProject("{ name: null }");
   await until(() => worker.output.includes(" serves "));
 
   assert.match(worker.output, new RegExp(`mortarmq ${name}: .*\\bmortarmq\\b`));
@@ -103,8 +110,9 @@ test("a worker declares at its start, regularly, and at its stop", async (t) => 
   assert.match(phases(), /^start (run )+stop$/);
 
   const task = { topic: `${app.name}.a`, source: "mortarmq", settings: { max_attempts: 3 }, on_dead: true };
+  const origin = "test/tasks-declarations.test";
   const expected = { app: app.name, worker: bodies[0].worker, tasks: [task], other_tasks: [`${app.name}.b`] };
-  for (const body of bodies) assert.deepEqual(body, { ...expected, slots: 3, phase: body.phase });
+  for (const body of bodies) assert.deepEqual(body, { ...expected, origin, slots: 3, phase: body.phase });
 });
 
 test("a drain leaves schedules alone", async (t) => {

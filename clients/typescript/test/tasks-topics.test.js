@@ -174,7 +174,7 @@ async function servesOnlyOther(t, app, producer, name, other) {
   return { ...worker, held };
 }
 
-test("a task is not served while its schedule keeps its limits out", async (t) => {
+test("a task has its limits although there is no room for its schedule yet", async (t) => {
   const { name } = await client.createTopic(newName(), { preset: "jobs" });
   const users = Array.from({ length: 1000 }, (_, user) => `user${user}`).values();
   await Promise.all(
@@ -184,10 +184,12 @@ test("a task is not served while its schedule keeps its limits out", async (t) =
   );
 
   const { app } = release(name, { cron: "@yearly", maxLeases: 1 });
-  const { held } = await servesOnlyOther(t, app, client, name, newName());
-  await client.deleteSchedule(name, "user0");
-  await app.job(held.id).result();
+  const { log } = await work(t, app);
   assert.equal((await client.getGroup(name)).settings.max_leases, 1);
+  assert.match(log.join(), /runs without its schedule/);
+
+  await client.deleteSchedule(name, "user0");
+  await until(() => log.some((line) => line.includes("set its schedule")));
 });
 
 test("an invalid cron names its task", async (t) => {

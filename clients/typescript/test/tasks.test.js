@@ -126,7 +126,7 @@ test("options of enqueue", async () => {
   const delayed = await task.enqueue("delayed", { delayMs: 3_600_000 });
   const past = await task.enqueue("past", { runAt: new Date(0), idempotencyKey: "k", key: "customer" });
   await task.enqueue("urgent", { priority: 2 });
-  assert.equal((await task.enqueue("repeat", { idempotencyKey: "k" })).id, past.id);
+  assert.equal((await task.enqueue("past", { idempotencyKey: "k", key: "customer" })).id, past.id);
 
   await drain();
   assert.deepEqual(seen, ["urgent", "past"]);

@@ -1,5 +1,6 @@
 /** Sends publishes, and reads where their messages are stored. */
 
+import { warn } from "../checks.js";
 import { ConflictError, OutcomeUnknownError } from "../errors.js";
 import { encodeBatch, type Outgoing, type Published } from "../message.js";
 import type { Nodes } from "../nodes.js";
@@ -40,13 +41,14 @@ export async function storeOnce<T>(nodes: Nodes, request: Request, identity: str
   }
 }
 
-/** Converts the response to a publish, and throws if it repeats a canceled job. */
+/** Converts the response to a publish, and throws if it only repeats canceled jobs. Otherwise the caller needs the ids. */
 export function locations(topic: string, { messages }: StoredFields): Published[] {
   const canceled = messages.find((message) => message.canceled);
-  if (canceled) {
+  if (canceled && messages.every((message) => message.canceled)) {
     const problem = `${topic}: the idempotency key is that of the canceled job ${canceled.id}`;
     throw new ConflictError(problem, { code: "JOB_CONFLICT", remedy: "Nothing will run for it, so use another key." });
   }
+  if (canceled) warn(`a batch for ${topic} repeats canceled jobs, such as ${canceled.id}`);
 
   return messages.map(({ id, partition, offset, deduplicated = false }) => {
     return { id, topic, partition, sequence: offset + 1, deduplicated };

@@ -311,13 +311,17 @@ def store_once(request: Request, identity: str) -> Operation[Any]:
         raise
 
 
-def to_published(topic: str, fields: dict[str, Any]) -> Published:
-    """Reads an element of the response to a batch produce."""
-    if fields.get("canceled"):
-        error = ConflictError(f"{topic}: the idempotency key is that of the canceled job {fields['id']}")
+def to_published(topic: str, messages: Sequence[dict[str, Any]]) -> list[Published]:
+    """Reads the response to a batch produce. If it has stored anything, the caller needs the ids, and gets no error."""
+    if messages and all(it.get("canceled") for it in messages):
+        error = ConflictError(f"{topic}: the idempotency key is that of the canceled job {messages[0]['id']}")
         error.code, error.remedy = "JOB_CONFLICT", "Nothing will run for it, so use another key."
         raise error
-    return Published(fields["partition"], fields["offset"] + 1, bool(fields.get("deduplicated")), fields["id"], topic)
+    if canceled := [it["id"] for it in messages if it.get("canceled")]:
+        log.warning("%s: the batch repeats %d canceled jobs, such as %s", topic, len(canceled), canceled[0])
+    return [
+        Published(it["partition"], it["offset"] + 1, bool(it.get("deduplicated")), it["id"], topic) for it in messages
+    ]
 
 
 def transaction(source: str, group: str, handles: list[str], target: str, messages: list[dict[str, object]]) -> Request:
@@ -348,7 +352,7 @@ def _produce(
 
 
 def _published(topic: str, body: dict[str, Any]) -> list[Published]:
-    return [to_published(topic, fields) for fields in body["messages"]]
+    return to_published(topic, body["messages"])
 
 
 def _says_that_topic_exists(error: ConflictError | OutcomeUnknownError) -> bool:

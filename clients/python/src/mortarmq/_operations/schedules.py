@@ -87,4 +87,4 @@ def run_schedule(topic: str, name: str, *, idempotency_key: str | None = None) -
 
     position = {name: int(headers[name]) for name in ("partition", "offset")}
     flags = {name: headers.get(name) == "true" for name in ("deduplicated", "canceled")}
-    return to_published(topic, {"id": headers["id"], **position, **flags})
+    return to_published(topic, [{"id": headers["id"], **position, **flags}])[0]

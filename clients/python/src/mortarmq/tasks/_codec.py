@@ -11,7 +11,7 @@ from typing import Any, NamedTuple, NoReturn
 
 from .._consumer.handler import MAY_SKIP
 from ..message import Publish
-from ._key import canonical
+from ._key import canonical, with_sorted_sets
 from ._plain import Convert, plain_converter
 
 
@@ -48,11 +48,21 @@ class Codec:
         returns = _stored_type(hints.get("return", Any))
         self._result = _converter(returns | None if hasattr(function, MAY_SKIP) else returns, f"{name}: the result")
 
-    def encode_arguments(self, args: tuple[object, ...], kwargs: Mapping[str, object]) -> dict[str, object]:
-        """Leaves out the defaults, so that those of the worker's version apply."""
+    def encode_arguments(
+        self, args: tuple[object, ...], kwargs: Mapping[str, object], *, is_stable: bool = False
+    ) -> dict[str, object]:
+        """Leaves out the defaults, so that those of the worker's version apply.
+
+        Args:
+            is_stable: Whether equal calls need the same bytes in any process, as the broker compares those of a repeat.
+        """
         named = dict(zip(self._signature.parameters, args, strict=False), **kwargs)
         self._check_call(args, kwargs, named)
-        return {name: self._convert(name, self._converter_of(name).encode, value) for name, value in named.items()}
+        encoded = {name: self._convert(name, self._converter_of(name).encode, value) for name, value in named.items()}
+        if not is_stable:
+            return encoded
+        names = [name for name in self._parameters | encoded if name in encoded]
+        return {name: with_sorted_sets(named[name], encoded[name]) for name in names}
 
     def without_defaults(self, arguments: Mapping[str, object]) -> dict[str, object]:
         """Leaves out the encoded arguments that equal their defaults."""

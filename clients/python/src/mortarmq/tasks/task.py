@@ -249,7 +249,8 @@ class Enqueuer(Generic[P, R]):
         return Enqueuer(self._registry, self._definition, options)
 
     def _payload(self, args: tuple[object, ...], kwargs: Mapping[str, object]) -> dict[str, object]:
-        return self._definition.codec.encode_arguments(args, kwargs)
+        is_repeatable = "idempotency_key" in self._options
+        return self._definition.codec.encode_arguments(args, kwargs, is_stable=is_repeatable)
 
     def _enqueue_many(self, payloads: Sequence[Mapping[str, object]]) -> Operation[list[Job[R]]]:
         key = self._options.get("idempotency_key")
