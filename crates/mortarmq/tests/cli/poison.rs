@@ -96,5 +96,5 @@ fn p4_a_message_that_kills_three_consumers_ends_in_the_dlq_alone() {
 #[test]
 #[ignore = "slow"]
 fn p4_a_message_that_kills_five_consumers_ends_in_the_dlq_alone() {
-    p4_poison(&["session_ms=1000", "retry_backoff_base_ms=100"], 5, 2);
+    p4_poison(&["session_ms=1000", "retry_backoff_base_ms=100", "max_attempts=5"], 5, 2);
 }

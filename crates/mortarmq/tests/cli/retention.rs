@@ -132,7 +132,8 @@ fn p4_unfinished_work_survives_a_month() {
     broker.set_prelude(&format!(r#"exec {A_MONTH_LATER} "$0" "$@""#));
     broker.restart();
     wait_for(LONG, || {
-        (nonempty_topics(&broker) == ["$dlq.failed", "delayed", "http", "sqs", "target", "task", "wire"]).then_some(())
+        (nonempty_topics(&broker) == ["$dlq.failed", "delayed", "http", "sqs", "target", "task", "unread", "wire"])
+            .then_some(())
     });
 
     let report = broker.run(&["doctor"]).stdout;
@@ -140,10 +141,11 @@ fn p4_unfinished_work_survives_a_month() {
         assert!(report.contains(&format!("retention\tfinding\t{holder} holds about ")), "{holder}: {report}");
     }
     assert!(report.contains("retention\twarning\ttask/default holds about "), "{report}");
+    assert!(report.contains("retention\tfinding\tunread/declared"), "{report}");
     assert!(report.contains("partition 0, sequence 1 is delayed"), "{report}");
     let mut scrapes = Scrapes::default();
     scrapes.add(&broker);
-    scrapes.expect_alerts("GroupHoldsRetention", 6);
+    scrapes.expect_alerts("GroupHoldsRetention", 8);
 
     broker.rows(&["dlq", "redrive", "failed"]);
     for (topic, group) in [("failed", "default"), ("http", "default"), ("target", "default"), ("wire", "billing")] {
@@ -152,7 +154,9 @@ fn p4_unfinished_work_survives_a_month() {
     for topic in ["sqs", "task"] {
         broker.rows(&["topics", "set", topic, "retention_ms=7d"]);
     }
-    broker.rows(&["topics", "purge", "delayed"]);
+    for topic in ["delayed", "unread"] {
+        broker.rows(&["topics", "purge", topic]);
+    }
     wait_for(LONG, || nonempty_topics(&broker).is_empty().then_some(()));
 
     assert!(broker.run(&["doctor"]).stdout.contains("retention\tok"));

@@ -256,8 +256,9 @@ fn p4_p9_groups_are_moved_purged_and_deleted_and_the_books_say_so_also_over_a_ki
     );
     let wrong = broker.run(&["groups", "seek", "orders", "--to", "earliest"]);
     assert_eq!(wrong.code, Some(2), "{}", wrong.stderr);
-    broker.rows(&["sub", "orders", "--ack", "--group", "g", "--count", "15"]);
-    assert_eq!(broker.rows(&["balance"]), "orders\tg\t15\t15\t0\t0\t0\t0\n", "a group of its own");
+    broker.rows(&["pub", "orders", "later"]);
+    assert_eq!(broker.rows(&["sub", "orders", "--ack", "--group", "g", "--count", "1", "--raw"]), "later\n");
+    assert_eq!(broker.rows(&["balance"]), "orders\tg\t1\t1\t0\t0\t0\t0\n", "a group of its own");
 }
 
 #[test]

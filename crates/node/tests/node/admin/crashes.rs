@@ -31,9 +31,8 @@ struct Record {
     settled: BTreeSet<u64>,
     /// Acks and drops that were sent. These messages need not be delivered.
     may_be_settled: BTreeSet<u64>,
-    /// Whether a seek back, or a deletion, was ever sent.
+    /// Whether a seek back was ever sent.
     may_be_replayed: bool,
-    deleted: bool,
     held: BTreeSet<u64>,
     last_delivery: DeliveryId,
     commit_index: CommitIndex,
@@ -134,13 +133,10 @@ impl Record {
     }
 
     fn delete(&mut self, rig: &mut Rig) -> Result<(), Crashed> {
-        // Later deliveries may belong to a new group of the same name.
-        self.deleted = true;
-        self.settled.clear();
+        // A new group of the same name repeats nothing, and starts after all messages if this one has settled any.
         let operation = AdminOperation::DeleteGroup { topic: "orders".to_owned(), group: "billing".to_owned() };
         let all: Vec<u64> = (1..=self.sent).collect();
         self.admin(rig, operation, &all, &[])?;
-        self.may_be_settled.clear();
         self.held.clear();
         rig.take_deliveries();
         Ok(())

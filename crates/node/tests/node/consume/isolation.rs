@@ -12,6 +12,7 @@ use mortarmq_types::{ConnectionId, MemberId, TopicIncarnation};
 use crate::support::{Rig, RigOptions, number_of, publish, settle};
 
 const MESSAGES: u64 = 256;
+const RETRIES: &str = r#"{"max_attempts": 5, "retry_backoff_base_ms": 1000, "retry_backoff_max_ms": 30000}"#;
 
 /// One worker process: a connection with its own member.
 struct Worker {
@@ -73,7 +74,7 @@ fn work(workers: u64, window: u16, options: &str, poison: &[u64], crashes: bool)
     let mut next = 1;
     let mut crew: Vec<Worker> = Vec::new();
     rig.connect(ConnectionId::new(1));
-    let topic = rig.declare("orders", 1).expect("no crash");
+    let topic = rig.declare_with("orders", 1, RETRIES).expect("no crash");
     rig.request(ConnectionId::new(1), vec![publish(topic, 9, 1..MESSAGES + 1, b"")]).expect("no crash");
     let mut attempts = BTreeMap::new();
     let mut quiet = 0;

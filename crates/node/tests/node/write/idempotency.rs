@@ -57,7 +57,7 @@ fn script(rig: &mut Rig, first: &mut BTreeMap<u64, MessageId>, topic: &mut Topic
         send(rig, first, publish_once(*topic, (0, 0), &keys, "one"), &keys)?;
         // Resend recent and older keys, this time with producer sequence numbers.
         let again = [from + 3, from / 2, from];
-        send(rig, first, publish_once(*topic, (7, 1 + from / 4 * 3), &again, "two"), &again)?;
+        send(rig, first, publish_once(*topic, (7, 1 + from / 4 * 3), &again, "one"), &again)?;
         if from % 8 == 0 {
             rig.node.handle_checkpoint_request(rig.now);
             rig.catch_up()?;
@@ -90,8 +90,8 @@ fn p3_idempotency_key_survives_power_loss() {
         cut_within += u32::from(!first.is_empty());
         let answered = first.len();
         let keys: Vec<u64> = (0..KEYS).collect();
-        send(&mut rig, &mut first, publish_once(topic, (0, 0), &keys, "three"), &keys).expect("no crash");
-        send(&mut rig, &mut first, publish_once(topic, (8, 1), &keys, "four"), &keys).expect("no crash");
+        send(&mut rig, &mut first, publish_once(topic, (0, 0), &keys, "one"), &keys).expect("no crash");
+        send(&mut rig, &mut first, publish_once(topic, (8, 1), &keys, "one"), &keys).expect("no crash");
         unanswered += u32::from(answered < whole.len());
         let stored: u64 =
             rig.node.shard().state().topics[&topic].partitions.iter().map(|partition| partition.last_seq.get()).sum();
