@@ -176,7 +176,7 @@ pub const RARE_STATES: &[&str] = &[
     "probe checked",
     "pull too small",
     "delivery to a second subscription",
-    "key reused for other content",
+    "key of other content rejected",
     "misused sequence number rejected",
     "batch overlapped its window",
     "hot key packed",

@@ -49,6 +49,8 @@ pub(crate) struct Producer {
     last_seq: u64,
     /// Recently confirmed messages: sequence number, message, key and position.
     confirmed: VecDeque<Confirmed>,
+    /// The first message that is known to be stored under [`mortarmq_shard::Rule::RepeatsCompareContent`].
+    compared_from: Option<u64>,
     retry_is_planned: bool,
     /// The partition that its requests name. Its messages have keys only if that is [`Partition::ANY`].
     pub(crate) requested: Partition,
@@ -112,6 +114,7 @@ impl Producer {
             open: VecDeque::new(),
             last_seq: 0,
             confirmed: VecDeque::new(),
+            compared_from: None,
             retry_is_planned: false,
             requested: Partition::ANY,
             last_commit: CommitIndex::ZERO,

@@ -116,7 +116,8 @@ impl World {
         let Err(failure) = &reply.result else { return self.tally.reach(reached) };
         let is_conflict =
             matches!(failure.code, ErrorCode::UserExists | ErrorCode::UnknownUser | ErrorCode::LinkConflict)
-                || (failure.code == ErrorCode::InvalidTopic && reached == PARTITIONS_ADDED);
+                || (matches!(failure.code, ErrorCode::InvalidTopic | ErrorCode::QueueInUse)
+                    && reached == PARTITIONS_ADDED);
 
         if !is_conflict && !is_transient(failure) {
             self.fail(format!("a valid change was rejected: {failure:?}"));

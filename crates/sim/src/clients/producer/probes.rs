@@ -1,7 +1,7 @@
 //! Publishes that misuse sequence numbers, or reuse an idempotency key with other content. None may be stored (P3).
 
 use mortarmq_node::{Call, ErrorCode, Reply, Request, Response};
-use mortarmq_shard::{IdempotencyKey, PublishExtras, Published};
+use mortarmq_shard::{IdempotencyKey, PublishExtras, Published, Rule};
 use mortarmq_types::{ProducerId, TopicIncarnation};
 
 use super::{Expect, Identity};
@@ -12,7 +12,10 @@ use crate::world::{Caller, Client, World};
 impl World {
     /// Sends such a publish, based on the latest confirmed message.
     pub(super) fn probe_publish(&mut self, number: usize, topic: TopicIncarnation) {
+        let rule = Rule::RepeatsCompareContent;
+        let compares = self.main_node().is_some_and(|node| node.shard().state().has(rule));
         let producer = &mut self.producers[number];
+        producer.compared_from = producer.compared_from.or(compares.then_some(self.last_message + 1));
         let Some(last) = producer.confirmed.back() else { return };
         let id = producer.id();
 
@@ -24,7 +27,13 @@ impl World {
             // The key of a long run may have expired.
             (Identity::Keyed, _) if self.now_us < 60_000_000 => {
                 extras.idempotency_key = Some(IdempotencyKey::of(format!("m{}", last.message).as_bytes()));
-                (0, 0, Ok(Published { deduplicated: true, ..last.published }))
+                if self.settings.apply_version < rule.version().into() {
+                    (0, 0, Ok(Published { deduplicated: true, ..last.published }))
+                } else if producer.compared_from.is_some_and(|first| first <= last.message) {
+                    (0, 0, Err(ErrorCode::JobConflict))
+                } else {
+                    return;
+                }
             }
             (Identity::Keyed | Identity::Plain, _) => return,
         };
@@ -41,8 +50,9 @@ impl World {
 
     pub(super) fn publish_probed(&mut self, expected: Result<Published, ErrorCode>, reply: &Reply) {
         match &reply.result {
-            Ok(Response::Published(found)) if expected == Ok(*found) => {
-                self.tally.reach("key reused for other content")
+            Ok(Response::Published(found)) if expected == Ok(*found) => {}
+            Err(failure) if expected == Err(failure.code) && failure.code == ErrorCode::JobConflict => {
+                self.tally.reach("key of other content rejected")
             }
             Err(failure) if expected == Err(failure.code) => self.tally.reach("misused sequence number rejected"),
             Err(failure) if is_transient(failure) => {}
