@@ -8,7 +8,7 @@ import { createServer, type IncomingMessage } from "node:http";
 import type { AddressInfo } from "node:net";
 import { json } from "node:stream/consumers";
 
-import { InvalidRequestError, JobConflictError, NotFoundError } from "mortarmq";
+import { ConflictError, InvalidRequestError, JobConflictError, NotFoundError } from "mortarmq";
 import { z } from "zod";
 
 import { app, countWords, Text } from "./tasks.js";
@@ -53,6 +53,8 @@ function replyTo(error: unknown): Reply {
   if (error instanceof NotFoundError) return [404, { error: "no such job" }];
   if (error instanceof JobConflictError)
     return [409, { error: "the job is running or has ended", state: error.job.state_name }];
+  if (error instanceof ConflictError && error.code === "JOB_CONFLICT")
+    return [409, { error: "the Idempotency-Key is that of another job, or of a canceled one" }];
 
   console.error(error);
   return [503, { error: "try again, with the same Idempotency-Key" }];

@@ -4,7 +4,7 @@ from flask import Flask, request, url_for
 from flask.typing import ResponseReturnValue
 
 from database import transaction
-from mortarmq import InvalidRequestError, JobConflictError, MortarMQError, NotFoundError
+from mortarmq import ConflictError, InvalidRequestError, JobConflictError, MortarMQError, NotFoundError
 from mortarmq.views import Job
 from tasks import count_words, queue
 
@@ -62,6 +62,8 @@ def find(job_id: str) -> Job:
 def report_error(error: Exception) -> ResponseReturnValue:
     if isinstance(error, JobConflictError):
         return {"error": "the job is running or has ended", "state": error.job["state_name"]}, 409
+    if isinstance(error, ConflictError) and error.code == "JOB_CONFLICT":
+        return {"error": "the Idempotency-Key is that of another job, or of a canceled one"}, 409
     if isinstance(error, NotFoundError):
         return {"error": "no such job"}, 404
     if isinstance(error, InvalidRequestError | ValueError):

@@ -46,7 +46,7 @@ def test_a_row_becomes_a_message_only_if_it_commits(outbox, node, client):
     (message,) = client.peek("urgent")
     assert (message.value, message.key, message.priority) == (b"\x00\xff", "é", 2)
     assert message.headers == {"a": "b", "message-id": first}
-    assert client.publish("urgent", "again", key="é", priority=2, idempotency_key=first).deduplicated
+    assert client.publish("urgent", b"\x00\xff", key="é", priority=2, idempotency_key=first).deduplicated
     delayed, overdue = client.peek("jobs")
     assert (delayed.value, delayed.headers, overdue.value) == (b'{"n":1}', {"message-id": "own"}, b"overdue")
     assert [client.job(it.id)["state"] for it in (delayed, overdue)] == ["scheduled", "pending"]

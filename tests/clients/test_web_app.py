@@ -48,6 +48,7 @@ def test_own_tests_pass():
 def test_submit_status_cancel(web):
     done = submit(web, {"Idempotency-Key": "a"}, text="to be or not to be")
     assert submit(web, {"Idempotency-Key": "a"}, text="to be or not to be") == done
+    assert web.post("/jobs", json={"text": "other"}, headers={"Idempotency-Key": "a"}).status_code == 409
     until(lambda: web.get(done).json["state"] == "done")
     assert web.get(done).json == {"state": "done", "attempts": 1, "words": 6}
     assert web.delete(done).status_code == 409

@@ -363,6 +363,7 @@ const PROXY_LIMIT_REMEDY =
   "Bytes and text grow by a third in Base64.";
 const REMEDY_BY_CODE: Record<string, string> = {
   EXCHANGE_EXISTS_MISMATCH: "An exchange cannot change: use another name, or delete it first.",
+  JOB_CONFLICT: "A repeat must have the same value and key, so leave out what varies, such as the time.",
   NO_ROUTE: "Check the routing key and `listBindings`, or pass `mandatory: false` to discard such messages.",
   UNKNOWN_EXCHANGE: "Check the name. `createExchange` creates an exchange.",
   UNKNOWN_JOB: "Check the id, or the topic and the position. A group has no jobs from before its start.",

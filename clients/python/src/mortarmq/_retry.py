@@ -265,7 +265,7 @@ def _error_of_response(url: str, response: Response, body: dict[str, Any]) -> er
             kind = errors.JobConflictError
         error = (kind if body["outcome"] == "refused" else errors.OutcomeUnknownError)(body["error"])
         error.code, error.subcode = body["code"], body.get("subcode")
-        if error.outcome == "refused":
+        if error.outcome == "refused" and "job" not in body:
             error.remedy = _REMEDY_BY_CODE.get(body["code"], error.remedy)
 
         if isinstance(error, errors.JobConflictError):
@@ -309,6 +309,7 @@ _PROXY_LIMIT_REMEDY = (
 )
 _REMEDY_BY_CODE = {
     "EXCHANGE_EXISTS_MISMATCH": "An exchange cannot change: use another name, or delete it first.",
+    "JOB_CONFLICT": "A repeat must have the same value and key, so leave out what varies, such as the time.",
     "NO_ROUTE": "Check the routing key and `list_bindings`, or pass `mandatory=False` to discard such messages.",
     "UNKNOWN_EXCHANGE": "Check the name. `create_exchange` creates an exchange.",
     "UNKNOWN_JOB": "Check the topic and the position, or the id. A group has no jobs from before its start.",
