@@ -186,6 +186,6 @@ def _confined_to_transaction(connection: BaseDatabaseWrapper) -> Iterator[None]:
         _execute(connection, MAKE_DURABLE_IN_POSTGRES)
 
 
-def _execute(connection: BaseDatabaseWrapper, sql: str, parameters: Sequence[object] | None = None) -> None:
+def _execute(connection: BaseDatabaseWrapper, sql: str, parameters: Sequence[str | None] | None = None) -> None:
     with connection.cursor() as cursor:
         cursor.execute(sql, parameters)
