@@ -221,7 +221,7 @@ impl Round<'_> {
         self.app.worker.clone_into(&mut heartbeat.worker);
         self.app.app.unwrap_or_default().clone_into(&mut heartbeat.app);
         self.app.origin.clone_into(&mut heartbeat.origin);
-        heartbeat.name = Some(self.app.name.clone());
+        heartbeat.name = Some(Box::new(self.app.name.clone()));
         heartbeat.slots = self.app.slots;
         heartbeat.is_stopping = self.app.phase == Phase::Stop;
 

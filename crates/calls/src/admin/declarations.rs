@@ -28,7 +28,7 @@ pub struct WorkerHeartbeat {
     pub is_stopping: bool,
     /// The name under which it receives jobs.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub name: Option<WorkerName>,
+    pub name: Option<Box<WorkerName>>,
     /// The number of jobs that it can run at once.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub slots: Option<u32>,

@@ -36,7 +36,7 @@ pub(crate) struct LiveWorker {
 
 impl Roster {
     pub(super) fn record(&mut self, state: &State, heartbeat: &WorkerHeartbeat, now: MonotonicTime) {
-        let name = heartbeat.name.clone().unwrap_or_default();
+        let name = heartbeat.name.as_deref().cloned().unwrap_or_default();
         let key = (name.user.clone(), heartbeat.worker.clone());
         if let Some(before) = self.workers.remove(&key) {
             self.task_count -= before.tasks.len();
