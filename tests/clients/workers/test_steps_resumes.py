@@ -77,7 +77,10 @@ def test_a_failure_lets_running_steps_finish(steps, style):
     steps.open()
 
     assert "planned failure" in steps.death(job)["last_error"]
-    assert (list(steps.saved(job)), sorted(steps.steps_run(job))) == (["good"], ["bad", "good"])
+    saved = steps.saved(job)
+    # If the branches have begun some time apart, the order of the first is saved without a result.
+    assert ("good" in saved, saved.get("bad", {"$step": "open"})["$step"], "later" in saved) == (True, "open", False)
+    assert sorted(steps.steps_run(job)) == ["bad", "good"]
     assert steps.lines("saved", job)[0]["time"] <= steps.lines("middleware", job)[0]["time"]
 
 
