@@ -489,7 +489,7 @@ fn publishes_that_cannot_be_repeated_are_counted() {
     let with_key = PublishOptions { idempotency_key: Some(b"k"), ..PublishOptions::default() };
     client.send(|out| {
         publish_frame(out, topic_id, 7, 1, b"", b"has a number");
-        publish_frame_with(out, topic_id, (0, 0), b"", b"has a key", with_key);
+        publish_frame_with(out, topic_id, (0, 0), b"", b"x", with_key);
         publish_frame(out, topic_id, 0, 0, b"", b"has neither");
     });
     for _ in 0..3 {
