@@ -38,13 +38,17 @@ def serve():
             except OSError:
                 pass
 
-        threading.Thread(target=accept, daemon=True).start()
+        acceptors.append(threading.Thread(target=accept, daemon=True))
+        acceptors[-1].start()
         return f"http://127.0.0.1:{listener.getsockname()[1]}", connections
 
-    connections = []
+    connections, acceptors = [], []
     with socket.create_server(("127.0.0.1", 0)) as listener:
         yield serve
         listener.shutdown(socket.SHUT_RDWR)
+        # A thread may have accepted a connection that it has yet to list.
+        for acceptor in acceptors:
+            acceptor.join()
     for connection in connections:
         connection.close()
 
