@@ -1,6 +1,7 @@
 """What a later run of a job must find: the outcomes of its waits, the steps beside a failure, and its own children."""
 
 import os
+import re
 import signal
 
 from harness import until
@@ -78,8 +79,10 @@ def test_a_failure_lets_running_steps_finish(steps, style):
 
     assert "planned failure" in steps.death(job)["last_error"]
     saved = steps.saved(job)
-    # If the branches have begun some time apart, the order of the first is saved without a result.
-    assert ("good" in saved, saved.get("bad", {"$step": "open"})["$step"], "later" in saved) == (True, "open", False)
+    # If the branches have begun some time apart, the first is saved as overtaken, with one hidden value for its order.
+    assert saved.pop("bad", {"$step": "open"})["$step"] == "open"
+    others = sorted(re.sub(r"^\$[0-9a-f]{32}\.order$", "$order", name) for name in saved)
+    assert others in (["good"], ["$order", "good"])
     assert sorted(steps.steps_run(job)) == ["bad", "good"]
     assert steps.lines("saved", job)[0]["time"] <= steps.lines("middleware", job)[0]["time"]
 
