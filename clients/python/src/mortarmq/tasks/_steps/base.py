@@ -76,7 +76,6 @@ class Steps(ABC):
         self.refusal: Reject | None = None
         self.saved_errors: dict[int, tuple[str, Exception]] = {}
         """The errors that every later run gets too, by `id`, each with the name of its step."""
-        """Whether this run follows a failure, as opposed to a suspension or the death of a worker."""
         self.longest_call = 0.0
         """The seconds that the slowest function of a step has taken."""
         self._unsaved: list[Unsaved] = []
