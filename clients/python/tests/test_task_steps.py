@@ -4,6 +4,7 @@ import asyncio
 import contextvars
 import dataclasses
 import functools
+import gc
 import itertools
 import sqlite3
 import threading
@@ -639,6 +640,27 @@ def test_the_asyncio_forms_take_a_function_that_is_not_async(app):
     job = parent.enqueue()
     app.drain(raise_errors=True)
     assert (job.result(0), sent) == ([None, 1], ["mail"])
+
+
+async def in_lost_race():
+    await asyncio.wait([asyncio.ensure_future(step.asleep("nap", DAY))])
+    await step.arun("next", int)
+
+
+async def in_nested_task():
+    await asyncio.wait([asyncio.ensure_future(asyncio.wait_for(asyncio.ensure_future(step.asleep("nap", DAY)), None))])
+
+
+async def in_gather():
+    await asyncio.gather(step.asleep("nap", DAY), step.arun("other", int))
+
+
+@pytest.mark.parametrize("body", [in_lost_race, in_nested_task, in_gather])
+def test_asyncio_does_not_log_a_suspension_that_nothing_has_read(app, caplog, body):
+    job = app.task(body, name="parent").enqueue()
+    app.drain(raise_errors=True)
+    gc.collect()
+    assert (job.status()["state_name"], "Suspension" in caplog.text) == ("delayed", False)
 
 
 async def under_timeout(pause, seconds):

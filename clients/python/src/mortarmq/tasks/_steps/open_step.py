@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple, Self, TypeVar, cast
 from ...errors import Reject
 from ...message import check_str
 from .._runner.execution import Suspension
-from .branches import current_branch, own_branch, waiters_of
+from .branches import current_branch, own_branch, waiters_of, waiting_chain
 from .order import Position
 from .saved import MISSING
 from .timers import seconds_to_timeout
@@ -128,6 +128,8 @@ class OpenStep:
             self.steps.refuse(error)
         self.steps.end(self)
 
+        if kind is Suspension and isinstance(self.branch, asyncio.Task) and not self.is_own:
+            _silence_suspension(self.branch)
         if kind is Suspension and self.steps.suspension():
             # A suspension would cancel the steps that are gathered with this one.
             while self.steps.open:
@@ -298,3 +300,15 @@ class AsyncStep(OpenStep):
 
     def _abandonment(self) -> BaseException:
         return asyncio.CancelledError()
+
+
+def _silence_suspension(task: "asyncio.Task[Any]") -> None:
+    """asyncio logs an exception that nothing has read, and the function need not read the tasks of a race."""
+
+    def read(future: "asyncio.Future[Any]") -> None:
+        # Reading any other exception would hide it.
+        if isinstance(getattr(future, "_exception", None), Suspension):
+            future.exception()
+
+    for future, _ in waiting_chain(task):
+        future.add_done_callback(read)
