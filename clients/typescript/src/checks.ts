@@ -85,13 +85,18 @@ export function kindOf(value: unknown): string {
 /** As `JSON.parse`, but it throws for an integer that it would round, such as a 64-bit id from another language. */
 export function parseExactly(text: string): unknown {
   const value: unknown = JSON.parse(text);
-  if (!/\d{16}/.test(text)) return value;
-
-  for (const [token] of text.matchAll(/"[^"\\]*(?:\\.[^"\\]*)*"|-?\d[\d.eE+-]*/g)) {
-    // JavaScript writes its own large numbers with digits that are rounded, so those must pass.
-    if (/^-?\d{16,}$/.test(token) && String(Number(token)) !== token) {
-      throw new RangeError(`JavaScript cannot hold the integer ${token.slice(0, 40)}; send it as a string`);
-    }
-  }
+  replaceRounded(text, (digits) => {
+    throw new RangeError(`JavaScript cannot hold the integer ${digits.slice(0, 40)}; send it as a string`);
+  });
   return value;
+}
+
+/** Replaces each integer of a JSON text that `JSON.parse` would round. */
+export function replaceRounded(text: string, replace: (digits: string) => string): string {
+  if (!/(?<![\w."])\d{16}/.test(text)) return text;
+
+  return text.replace(/"[^"\\]*(?:\\.[^"\\]*)*"|-?\d[\d.eE+-]*/g, (token) =>
+    // JavaScript writes its own large numbers with digits that are rounded, so those must pass.
+    /^-?\d{16,}$/.test(token) && String(Number(token)) !== token ? replace(token) : token,
+  );
 }

@@ -10,7 +10,7 @@ import { inspect, types } from "node:util";
 
 import type { Pool, PoolClient } from "pg";
 
-import { checkNames, checkNoOptions, isObject, warn } from "./checks.js";
+import { checkNames, checkNoOptions, isObject, parseExactly, warn } from "./checks.js";
 import { findMistake, markOutage, SetupError, suspiciousResultCheck } from "./consumer/handler.js";
 import { Reject } from "./errors.js";
 import { checkNotPostponed, Publish, type Delivery } from "./message.js";
@@ -178,7 +178,7 @@ async function replay(db: PoolClient, record: string[], digest: string): Promise
     const problem = `the key ${JSON.stringify(record[1])} has already taken effect with another input`;
     throw new Reject(`${problem}; use another key, or remove the parts that vary, such as times`);
   }
-  return first?.result ? JSON.parse(first.result) : undefined;
+  return first?.result ? parseExactly(first.result) : undefined;
 }
 
 function countFollowUps(): number {

@@ -22,6 +22,7 @@ import type { HttpRequest, HttpResponse } from "./http.js";
 import type { Delivery } from "./message.js";
 import type { Nodes } from "./nodes.js";
 import { outageLogOf } from "./outage.js";
+import { withholdRoundedResults } from "./rounded.js";
 import type { Job } from "./views.js";
 
 export interface Request {
@@ -230,6 +231,7 @@ async function attempt(
     return { error, isFromProxy: hasConnected };
   }
   const body = parseJson(target.includes("_encoding=base64") ? quoteLongIds(text) : text);
+  if (body) withholdRoundedResults(body, text);
   for (const warning of body?.warnings ?? []) warn(warning);
   const fields = status < 300 && readHeaders?.(response.header);
   if (fields) return { body: fields };

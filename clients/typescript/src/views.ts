@@ -97,7 +97,7 @@ export interface Job {
   reason: string | null;
   /** The value of its ack, or `null`. Present only if it is `done` and the caller may produce or consume. */
   result?: unknown;
-  /** Why the worker could not store its result. Present whenever `result` is. */
+  /** Why the worker could not store its result, or why JavaScript cannot read it. Present whenever `result` is. */
   result_error?: string | null;
   waiting?: Wait;
   /** Present only after a cancel with `children`. `left` counts the unfinished ones that were not canceled. */

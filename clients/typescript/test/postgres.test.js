@@ -250,3 +250,12 @@ test("an idempotent function can be inside a step, but a step cannot be inside i
   await assert.rejects(app.drain({ raiseErrors: true }), /"nap" is inside an idempotent function/);
   assert.deepEqual(await effects(), ["a"]);
 });
+
+test("a repeat does not round the result that another language has stored", async (t) => {
+  const { pool } = await database(t);
+  const once = idempotent(pool, { scope: "test", key: String }, () => 0);
+  const charge = newApp().app.task("pay", once);
+  await charge("order");
+  await pool.query("UPDATE _mortarmq_handled SET result = '1234567890123456789'");
+  await assert.rejects(charge("order"), /cannot hold the integer/);
+});

@@ -4,7 +4,7 @@ import { test } from "node:test";
 import { App } from "mortarmq/tasks";
 
 import { gate, newLogger, newName, proxied, startNode, warnings, work, writeFiles } from "./support-tasks.js";
-import { batchOf, client, downUrl, serve, until } from "./support.js";
+import { batchOf, broker, client, downUrl, drain, serve, until } from "./support.js";
 
 test("5,000 results share four connections and one signal", async (t) => {
   const texts = warnings(t);
@@ -129,4 +129,25 @@ test("a timeout ends a wait inside the job", async () => {
   await app.drain({ logger: newLogger(), raiseErrors: false });
   assert.equal((await thrown).name, "HandlerTimeoutError");
   await assert.rejects(job.result(), /HandlerTimeoutError/);
+});
+
+test("a result that would be rounded is unavailable, and the others of its request are not", async (t) => {
+  const app = new App(client);
+  const foreign = app.task(newName(), () => {});
+  const texts = ['{"ids": [-1234567890123456789]}', '["1234567890123456789", 9007199254740992, 0.1234567890123456]'];
+  const jobs = await foreign.enqueueMany([0, 1]);
+  await drain(t, foreign.name, async (message) => {
+    const url = `${broker.url}/v1/topics/${foreign.name}/ack?receipt_handle=${message.receiptHandle}`;
+    const headers = { "content-type": "application/json", "x-narad-client": "test" };
+    assert((await fetch(url, { method: "POST", headers, body: `{"result": ${texts[message.json()]}}` })).ok);
+  });
+
+  const rounded = { name: "ResultUnavailableError", message: /cannot be read: .* return it as a string/ };
+  const [, exact] = await Promise.all([assert.rejects(jobs[0].result(), rounded), jobs[1].result()]);
+  assert.deepEqual(exact, JSON.parse(texts[1]));
+  assert.equal((await jobs[0].status()).result, null);
+
+  const parent = await app.task(newName(), (_, { step }) => step.wait("both", jobs)).enqueue();
+  await app.drain({ raiseErrors: false });
+  await assert.rejects(parent.result({ timeoutMs: 0 }), { name: "JobFailedError", message: rounded.message });
 });

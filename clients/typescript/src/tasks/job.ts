@@ -6,6 +6,7 @@ import type { CancelOptions, RetryOptions } from "../client/jobs.js";
 import { redirected } from "../client/redirect.js";
 import { ForbiddenError } from "../errors.js";
 import { isTransient, isUntrusted, send } from "../request.js";
+import { ROUNDED } from "../rounded.js";
 import { currentAttempt } from "../runner/attempt.js";
 import { shareClasses } from "../copies.js";
 import type { Job, JobState } from "../views.js";
@@ -92,7 +93,7 @@ export class JobHandle<Result = unknown> {
    * slot meanwhile, and rejects when that job is told to stop. Prefer `step.wait` there.
    *
    * @throws {JobFailedError} It is dead, canceled or dropped.
-   * @throws {ResultUnavailableError} Its result was not stored, or is no longer retained.
+   * @throws {ResultUnavailableError} Its result was not stored, is no longer retained, or would be rounded.
    * @throws {ResultTimeoutError} It has not ended within `timeoutMs`.
    */
   async result(options: ResultOptions = {}): Promise<Result> {
@@ -184,7 +185,8 @@ export function errorOf(job: Job): ResultError | undefined {
     throw new ForbiddenError(`these credentials may not read the results of ${job.topic}`, { remedy });
   }
   if (!result_error) return undefined;
-  return new ResultUnavailableError(job, `has succeeded, but its result was not stored: ${result_error}`);
+  const problem = result_error === ROUNDED ? "cannot be read" : "was not stored";
+  return new ResultUnavailableError(job, `has succeeded, but its result ${problem}: ${result_error}`);
 }
 
 shareClasses({ JobHandle, JobFailedError, ResultUnavailableError, ResultTimeoutError });
