@@ -9,8 +9,10 @@ import time
 from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, nullcontext, suppress
+from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta, timezone
 from importlib import import_module
+from ipaddress import IPv4Address
 
 import pytest
 from django.core.exceptions import ImproperlyConfigured
@@ -21,7 +23,7 @@ from django.utils.connection import ConnectionProxy
 from django_project.fixtures import *  # noqa: F403
 from django_project.fixtures import errors, outcome, status
 from harness import until
-from mortarmq import Worker
+from mortarmq import Reject, Worker
 from mortarmq.django.db import idempotent
 
 
@@ -346,6 +348,11 @@ def test_bad_settings():
         backend.app("other")
 
 
+@dataclass
+class Line:
+    payment: object
+
+
 @pytest.mark.parametrize("database", ["default", "postgres"])
 class TestIdempotent:
     @pytest.fixture
@@ -374,6 +381,39 @@ class TestIdempotent:
         job = charge.enqueue(1, {20})
         app.drain(raise_errors=False)
         assert ("other arguments" in job.status()["last_error"], payments.count()) == (True, 1)
+
+    @pytest.mark.parametrize(
+        "build",
+        [
+            lambda model, number: [model(pk=number)],
+            lambda model, number: {number, "a"},
+            lambda model, number: {(number, 0): Line(model(pk=1))},
+            lambda model, number: Line(model(pk=number)),
+            lambda model, number: datetime(2030, 1, 1, microsecond=number, tzinfo=UTC),
+            lambda model, number: IPv4Address(number),
+        ],
+        ids=["model", "set", "keys", "dataclass", "datetime", "pydantic"],
+    )
+    def test_helper_compares_arguments_that_are_not_json(self, database, payments, request, build):
+        charge = idempotent(key=lambda _: 1, using=database, scope=request.node.name)(lambda _: payments.count())
+        assert charge(build(payments.model, 1)) == 0
+        payments.create(amount=1)
+        assert charge(build(payments.model, 1)) == 0
+        with pytest.raises(Reject, match="other arguments"):
+            charge(build(payments.model, 2))
+
+    def test_helper_refuses_an_argument_that_it_cannot_compare(self, database, payments):
+        charge = idempotent(key=lambda _: 1, using=database, scope="unknown")(lambda order: payments.create(amount=1))
+        for order in (object(), payments.all(), payments.model()):
+            with pytest.raises(TypeError, match="cannot compare the argument order"):
+                charge(order)
+        assert payments.count() == 0
+
+    def test_context_of_a_task_is_not_compared(self, database, tasks):
+        if not (context := getattr(import_module("mortarmq.django._framework").base, "TaskContext", None)):
+            pytest.skip("this release of django-tasks has no context")
+        charge = idempotent(key=lambda _: 1, using=database, scope="context")(lambda it: it.task_result)
+        assert [charge(context(task_result=number)) for number in (1, 2)] == [1, 1]
 
     def test_scope_is_required_and_the_error_has_the_former_one(self, database):
         with pytest.raises(TypeError, match=r'scope="textwrap\.dedent"'):

@@ -8,7 +8,6 @@ from contextlib import ExitStack, contextmanager, suppress
 from typing import Any, ParamSpec, TypeVar, cast
 from uuid import UUID
 
-from django.core.serializers.json import DjangoJSONEncoder
 from django.db import DEFAULT_DB_ALIAS, InterfaceError, NotSupportedError, OperationalError, connections, transaction
 from django.db.backends.base.base import BaseDatabaseWrapper
 
@@ -28,7 +27,7 @@ from .._database.table import (
 )
 from ..tasks import current_job
 from ..tasks._definition import Definition
-from ..tasks._key import derive_key
+from ._digest import digest_of
 
 P = ParamSpec("P")
 R = TypeVar("R")
@@ -42,8 +41,9 @@ def idempotent(
     """Decorates a task or a handler, so that its writes through the ORM take effect once per business key.
 
     The function runs inside `transaction.atomic`, which also records the key in the table `_mortarmq_handled`. If the
-    key is already there, the function is skipped. In a job, the call then returns the first result, or is rejected if
-    its arguments differ. Elsewhere it returns `None`.
+    key is already there, the function is skipped. The call then returns the first result, or `None` if that has no JSON
+    form. It raises `Reject` if its arguments differ. A model counts by its primary key, and a message or a task's
+    context not at all. An argument that cannot be compared raises `TypeError`.
 
     Args:
         key: Gets the arguments of the function, and returns the business key, such as a payment id.
@@ -63,18 +63,17 @@ def idempotent(
         def apply_once(*args: P.args, **kwargs: P.kwargs) -> R | None:
             # A task is called with keywords, and `key` may name its parameters differently.
             call = signature.bind(*args, **kwargs)
-            digest = outcomes.digest(call) if current_job() else None
+            digest = outcomes.digest(call)
             call.apply_defaults()
             record = (scope, key_text(key(*call.args, **call.kwargs)))
 
             connection = connections[using]
             with ExitStack() as stack:
-                if not _begin(stack, connection, record, has_outcome=bool(digest)):
-                    return cast(R, outcomes.replay(connection, record, digest)) if digest else None
+                if not _begin(stack, connection, record):
+                    return cast(R, outcomes.replay(connection, record, digest))
                 with _confined_to_transaction(connection), IdempotentCall():
                     check_finished(current_job(), result := function(*args, **kwargs))
-                if digest:
-                    _execute(connection, STORE_OUTCOME, (digest, outcomes.encode(result), *record))
+                _execute(connection, STORE_OUTCOME, (digest, outcomes.encode(result), *record))
                 return result
 
         vars(apply_once).update({MAY_SKIP: True, DECLARE_TASK: outcomes.declare})
@@ -94,16 +93,7 @@ class _Outcomes:
         self._task = task
 
     def digest(self, call: inspect.BoundArguments) -> str:
-        if self._task:
-            return self._task.digest(call.arguments)
-
-        plain = {}
-        for name, value in call.arguments.items():
-            # Django's `context` has no JSON form.
-            with suppress(TypeError, ValueError):
-                if value != call.signature.parameters[name].default:
-                    plain[name] = json.loads(json.dumps(value, cls=DjangoJSONEncoder, allow_nan=False))
-        return derive_key("", plain)
+        return self._task.digest(call.arguments) if self._task else digest_of(self._name, call)
 
     def encode(self, result: object) -> str | None:
         """A result without a JSON form does not fail its job, so it must not undo the effect."""
@@ -119,7 +109,7 @@ class _Outcomes:
         return self._task.codec.decode_result(result) if self._task else result
 
 
-def _begin(stack: ExitStack, connection: BaseDatabaseWrapper, record: tuple[str, str], *, has_outcome: bool) -> bool:
+def _begin(stack: ExitStack, connection: BaseDatabaseWrapper, record: tuple[str, str]) -> bool:
     """Begins a transaction that ends with `stack`, and records the key in it. Returns false if the key was there."""
     if connection.vendor not in _CREATE:
         raise NotSupportedError(f"idempotent supports SQLite and PostgreSQL, not {connection.display_name}")
@@ -127,8 +117,7 @@ def _begin(stack: ExitStack, connection: BaseDatabaseWrapper, record: tuple[str,
     try:
         # SQLite waits for its write lock only if the first statement of the transaction writes.
         _execute(connection, _CREATE[connection.vendor])
-        if has_outcome:
-            _add_columns(connection)
+        _add_columns(connection)
         if connection.vendor == "sqlite" and not connection.in_atomic_block:
             stack.enter_context(_fully_synchronous(connection))
 

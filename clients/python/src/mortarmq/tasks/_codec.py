@@ -118,6 +118,11 @@ class Codec:
             raise TypeError(f"{self._name}: {subject} is invalid: {error}") from None
 
 
+def encode_by_type(value: object) -> object:
+    """For a value that has no annotation."""
+    return _converter(type(value), "it").encode(value)
+
+
 def result_converter(function: Callable[..., object], subject: str) -> Converter:
     """For the value of any callable. Without a return annotation that is defined at run time, it must be plain JSON."""
     annotation: Any = Any
