@@ -66,9 +66,9 @@ def no_senders(monkeypatch):
 
 @pytest.fixture
 def note(app):
-    """A task of `mortarmq.tasks`, which keeps the order of a key."""
+    """A task of `mortarmq.tasks`, and its calls."""
 
-    @app.task(ordered=True)
+    @app.task
     def note(value):
         note.calls.append(value)
         return value
@@ -389,7 +389,7 @@ def test_apps_with_one_task_and_two_brokers_are_refused(note):
 
 
 def test_job_outside_a_transaction_does_not_overtake(app, note, no_senders):
-    keyed = note.options(key="k")
+    keyed = app.task(note.__wrapped__, name="ordered", ordered=True).options(key="k")
     with transaction.atomic("postgres"):
         keyed.enqueue(1)
     keyed.enqueue(2)

@@ -295,3 +295,21 @@ def test_conflicting_options_of_a_job():
         index.options(delay=0)
     with pytest.raises(ValueError, match="empty key"):
         index.options(unique_key="")
+
+
+def test_ordered_job_needs_a_key(release):
+    app, index = release(ordered=True)
+    for call in (index.enqueue, index.options(key="").enqueue, lambda: index.enqueue_many([1])):
+        with pytest.raises(TypeError, match=r"options\(key="):
+            call()
+
+    app.task(lambda: index.follow_up(), name="parent").enqueue()
+    with pytest.raises(TypeError, match=r"options\(key="):
+        app.drain()
+    assert index.enqueued() == []
+
+
+def test_jobs_of_an_ordered_schedule_share_a_key(release):
+    app, _ = release(ordered=True, cron="@yearly")
+    deploy(app)
+    assert key_of(app, app.job(app.client.run_schedule("index", "task").id)) == "schedule"

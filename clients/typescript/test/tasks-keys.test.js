@@ -247,3 +247,23 @@ test("conflicting options", async () => {
   await assert.rejects(task.enqueue(1, { delayMs: 0 }), /omit delayMs/);
   await assert.rejects(task.enqueue(1, { uniqueKey: "" }), /empty key/);
 });
+
+test("an ordered job needs a key", async () => {
+  const { app, task } = release({ ordered: true });
+  await app.task(newName(), () => task.followUp(1)).enqueue();
+  for (const call of [
+    () => task.enqueue(1),
+    () => task.enqueue(1, { key: "" }),
+    () => task.enqueueMany([1]),
+    () => app.drain(),
+  ]) {
+    await assert.rejects(call, /needs a key/);
+  }
+  assert.deepEqual(await task.enqueued(), []);
+});
+
+test("the jobs of an ordered schedule share a key", async (t) => {
+  const name = newName();
+  await deploy(t, { ordered: true, cron: "@yearly" }, name);
+  assert.equal(await keyOf(await client.runSchedule(name, "task")), "schedule");
+});

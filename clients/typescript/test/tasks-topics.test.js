@@ -39,7 +39,7 @@ test("only a worker changes settings", async (t) => {
   await client.updateGroup(name, { max_leases: 9, lease_ms: 5000 });
   const options = { rateLimit: 7, maxLeases: 2, ordered: true };
 
-  await release(name, options).task.enqueue();
+  await release(name, options).task.enqueue({}, { key: "k" });
   assert.equal((await client.getGroup(name)).settings.rate_limit, 5);
 
   assert.deepEqual(await deploy(t, name, options), [

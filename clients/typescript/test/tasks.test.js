@@ -271,7 +271,7 @@ test("a drain leaves jobs that cannot run", async () => {
   assert.equal((await blocked.status()).attempts, 0);
 
   await client.pause(task.name);
-  const paused = await task.enqueue(3);
+  const paused = await task.enqueue(3, { key: "other" });
   await drain({ skipDelays: true });
   assert.equal((await paused.status()).attempts, 0);
 });

@@ -318,9 +318,9 @@ def test_a_descendant_cannot_have_the_key_that_an_ancestor_holds(steps, option, 
 def test_children_inherit_the_key_unless_it_would_hold_them_up(steps):
     steps.tasks["ordered"] = {"ordered": True}
     steps.serve()
-    steps.result(steps.enqueue(start("a"), start("b", key="own"), start("c", task="ordered"), key="tenant"))
+    steps.result(steps.enqueue(start("a"), start("b", key="own"), key="tenant"))
     assert sorted(it["key"] for it in steps.site.messages("child")) == ["own", "tenant"]
-    assert [it.get("key") for it in steps.site.messages("ordered")] == [None]
+    check_refused(steps, steps.enqueue(start("c", task="ordered"), key="tenant"), "ordered", "needs a key")
 
 
 def test_a_stopping_worker_lets_a_job_go_on_for_most_of_the_grace_period(steps):

@@ -106,6 +106,14 @@ export class Producer {
     throw new TypeError(`the app of ${this.#task.name} has other nodes than this job's, so use \`enqueue\``);
   }
 
+  /** The error of a job that would run beside the others although its task is ordered. */
+  missingKey({ key }: EnqueueOptions): string | undefined {
+    const { name, options } = this.#task;
+    if (key || isUnique(options) || !options.ordered) return undefined;
+    const remedy = 'pass `{ key }`, or `{ key: "all" }` to run all jobs one at a time';
+    return `${name}: a job of an ordered task needs a key; ${remedy}`;
+  }
+
   async insert(client: Client, input: unknown, given: OutboxEnqueueOptions): Promise<string> {
     const { name, schema } = this.#task;
     checkNames(given, OUTBOX_OPTIONS, "the options with a connection");
@@ -156,6 +164,9 @@ export class Producer {
   /** Adds the key, the delay and the headers that the task implies. */
   #jobOptions({ uniqueKey, ...given }: EnqueueOptions, payload: unknown): JobOptions {
     const { name, options } = this.#task;
+    const problem = this.missingKey(given);
+    if (problem) throw new TypeError(problem);
+
     const key = isUnique(options) ? (uniqueKey ?? deriveKey(name, payload)) : given.key;
     if (!key) return given;
     return { ...given, key, delayMs: given.delayMs ?? options.debounceMs, headers: headersOf(name, options) };

@@ -16,6 +16,8 @@ Declaration = dict[str, Any]
 
 _SOURCE_BYTES_MAX = 200
 """The broker's limit."""
+_SCHEDULE_KEY = "schedule"
+"""Makes the scheduled jobs of an ordered task run one at a time."""
 
 
 def declaration_of(
@@ -69,7 +71,7 @@ def _describe(registry: Registry, task: Definition, *, sets_schedules: bool) -> 
 
 def _schedule(task: Definition) -> dict[str, object]:
     payload = task.codec.encode_arguments((), task.options.get("cron_arguments", {}))
-    key = task.derived_key(payload)
+    key = task.derived_key(payload) or (_SCHEDULE_KEY if task.options.get("ordered") else None)
     message = Outgoing(payload, key=key, headers=task.headers(key))
     return encode_schedule(message, cron=task.options["cron"], time_zone=task.options.get("time_zone", "UTC"))
 

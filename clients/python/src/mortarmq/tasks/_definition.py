@@ -121,6 +121,13 @@ class Definition:
         """The key of a job that is given none."""
         return derive_key(self.name, self.codec.without_defaults(payload)) if self.is_unique else None
 
+    def missing_key(self, key: str | None) -> str | None:
+        """The error of a job that would run beside the others although its task is ordered."""
+        if key or self.is_unique or not self.options.get("ordered"):
+            return None
+        remedy = 'write `options(key=...)`, or `options(key="all")` to run all jobs one at a time'
+        return f"{self.name}: a job of an ordered task needs a key; {remedy}"
+
     def digest(self, arguments: Mapping[str, object]) -> str:
         """Identifies the arguments of a call, in any process and under any name of the task."""
         own = {name: it for name, it in arguments.items() if name not in self.provided}

@@ -379,6 +379,8 @@ class AsyncTask(_BaseTask[P, R]):
 
 def _job_options(task: Definition, given: Mapping[str, Any], payload: Mapping[str, object]) -> Mapping[str, Any]:
     """Adds the key, the delay and the headers that the task implies."""
+    if problem := task.missing_key(given.get("key")):
+        raise TypeError(problem)
     key = given.get("key") or task.derived_key(payload)
     if key is None:
         return given

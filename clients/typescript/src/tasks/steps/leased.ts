@@ -148,6 +148,8 @@ export class LeasedJob implements Host {
     const { fields, message, task, urls } = this.#attempt;
     const { producer, client } = child;
     producer.checkNodes(client, urls);
+    const missingKey = producer.missingKey(options);
+    if (missingKey) throw new Refusal(missingKey);
     const encoded = await producer.encodeMany(inputs, options, child.hasExclusiveKeys ? undefined : message.key);
 
     const ancestors = message.headers[ANCESTORS]?.split(",") ?? [];

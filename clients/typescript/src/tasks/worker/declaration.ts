@@ -52,7 +52,8 @@ async function scheduleOf({ name, schema, options }: Definition): Promise<object
   if (cron === undefined) return undefined;
 
   const { payload } = await encodeInput(name, schema, cronInput);
-  const key = isUnique(options) ? deriveKey(name, payload) : undefined;
+  const sharedKey = options.ordered ? SCHEDULE_KEY : undefined;
+  const key = isUnique(options) ? deriveKey(name, payload) : sharedKey;
   const headers = key ? headersOf(name, options) : {};
   return scheduleRequest(name, "task", asMessage(payload), { cron, timeZone, key, headers }).body;
 }
@@ -89,6 +90,8 @@ async function packageNameIn(directory: string): Promise<string | undefined> {
   }
 }
 
+/** Makes the scheduled jobs of an ordered task run one at a time. */
+const SCHEDULE_KEY = "schedule";
 /** The broker's limit, in bytes. */
 const SOURCE_MAX = 200;
 /** Leaves room for the replacements of a character that is cut. */

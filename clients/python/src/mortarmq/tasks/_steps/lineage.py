@@ -18,8 +18,11 @@ _PARENT = "mortarmq-parent"
 def child_options(
     parent: Execution, step: str, task: "Enqueuer[..., Any]", payloads: Sequence[Mapping[str, object]]
 ) -> dict[str, Any]:
-    """Refuses a child that could only run after one of its ancestors."""
+    """Refuses a child that could only run after one of its ancestors, or that lacks the key for its order."""
     job, child, options = parent.message, task._definition, dict(task._options)
+    if problem := child.missing_key(options.get("key")):
+        raise Reject(problem)
+
     held = [it for it in job.headers.get(_ANCESTORS, "").split(",") if it]
     if job.key and parent.routine.holds_key:
         held.append(_digest(job.topic, job.key))
