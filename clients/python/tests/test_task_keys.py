@@ -275,6 +275,8 @@ def test_long_chain_is_read_once(release, monkeypatch):
     [
         ({"unique": "value"}, "True or False"),
         ({"ordered": True, "max_priority": 1}, "ordered cannot be combined with max_priority"),
+        ({"max_leases_per_key": 1, "max_priority": 1}, "max_leases_per_key cannot be combined with max_priority"),
+        ({"key_interval": 1, "max_priority": 1}, "key_interval cannot be combined with max_priority"),
         ({"debounce": 0}, "above 0"),
         ({"debounce": True}, "number of seconds"),
         ({"debounce": 1, "unique": False}, "unique=False"),

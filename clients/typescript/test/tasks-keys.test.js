@@ -233,6 +233,8 @@ test("conflicting options", async () => {
   for (const [options, text] of [
     [{ unique: "value" }, /true or false/],
     [{ ordered: true, maxPriority: 1 }, /ordered cannot be combined with maxPriority/],
+    [{ maxLeasesPerKey: 1, maxPriority: 1 }, /maxLeasesPerKey cannot be combined with maxPriority/],
+    [{ keyIntervalMs: 1, maxPriority: 1 }, /keyIntervalMs cannot be combined with maxPriority/],
     [{ debounceMs: 0 }, /at least 1/],
     [{ debounceMs: 1, unique: false }, /unique: false/],
     [{ debounceMs: 1, cron: "@daily" }, /cannot delay/],

@@ -12,7 +12,7 @@ from .scripts import HOUR_MS, hold, op, run, sleep, start, text, wait
 
 
 def test_a_suspended_job_holds_no_lease_and_is_no_demand(steps):
-    steps.tasks["parent"] = {"max_leases": 1, "max_leases_per_key": 1, "max_priority": 2}
+    steps.tasks["parent"] = {"max_leases": 1, "max_priority": 2}
     steps.serve("--concurrency=1")
     sleeper = steps.enqueue(sleep("nap", HOUR_MS), key="tenant")
     waiter = steps.enqueue(start("one", delay_ms=HOUR_MS), wait("one"), key="tenant", priority=2)
@@ -30,6 +30,14 @@ def test_a_suspended_job_holds_no_lease_and_is_no_demand(steps):
     steps.open()
     steps.result(earlier)
     assert steps.lines("enter", waiter)[1]["time"] < steps.lines("enter", earlier)[0]["time"]
+
+
+def test_a_suspended_job_does_not_count_toward_the_limit_of_its_key(steps):
+    steps.tasks["parent"] = {"max_leases_per_key": 1}
+    steps.serve()
+    steps.wait_until_suspended(steps.enqueue(sleep("nap", HOUR_MS), key="tenant"))
+    steps.wait_until_held(steps.enqueue(hold(), key="tenant"))
+    steps.open()
 
 
 @pytest.mark.parametrize("limit", [{"rate_limit": 1}, {"key_interval": 1}], ids=["rate_limit", "key_interval"])

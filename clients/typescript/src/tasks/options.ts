@@ -84,9 +84,11 @@ function checkKeyOptions(options: TaskOptions): void {
   if (isUnique(options) && options.maxLeasesPerKey) {
     throw new TypeError("maxLeasesPerKey has no effect, since unique and debounceMs imply 1");
   }
-  if (options.ordered && options.maxPriority) {
-    const problem = "jobs of one key with different priorities would run at once";
-    throw new TypeError(`ordered cannot be combined with maxPriority, since ${problem}; remove one`);
+  for (const name of ["ordered", "maxLeasesPerKey", "keyIntervalMs"] as const) {
+    if (options[name] && options.maxPriority) {
+      const problem = "it would apply to each priority separately";
+      throw new TypeError(`${name} cannot be combined with maxPriority, since ${problem}; remove one`);
+    }
   }
   if (options.debounceMs && options.cron !== undefined) {
     throw new TypeError("a schedule cannot delay its jobs, so use unique with cron, not debounceMs");

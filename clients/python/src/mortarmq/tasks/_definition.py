@@ -164,9 +164,10 @@ class Definition:
                 raise TypeError(f"{self.name}: {option} cannot be combined with {implied}=False")
         if self.is_unique and options.get("max_leases_per_key"):
             raise TypeError(f"{self.name}: max_leases_per_key has no effect, since unique and debounce imply 1")
-        if options.get("ordered") and options.get("max_priority"):
-            problem = "jobs of one key with different priorities would run at once"
-            raise TypeError(f"{self.name}: ordered cannot be combined with max_priority, since {problem}; remove one")
+        for option in ("ordered", "max_leases_per_key", "key_interval"):
+            if options.get(option) and options.get("max_priority"):
+                problem = "since it would apply to each priority separately; remove one"
+                raise TypeError(f"{self.name}: {option} cannot be combined with max_priority, {problem}")
         if self.debounce and "cron" in options:
             raise TypeError(f"{self.name}: a schedule cannot delay its jobs, so use unique with cron, not debounce")
 
