@@ -148,6 +148,12 @@ def test_job_outside_a_transaction_is_no_row(tasks, queues, no_senders):
     assert queues.client.job(tasks.echo.enqueue(1).id)["state_name"] == "pending"
 
 
+def test_immediate_job_stays_out_of_the_transaction(note):
+    with rolled_back():
+        note.options(immediate=True).enqueue(1)
+    assert note.enqueued() == [{"value": 1}]
+
+
 def test_several_transactions_need_an_option(tasks, configure, note, unsent):
     with transaction.atomic("default"), transaction.atomic("postgres"):
         with pytest.raises(TransactionManagementError, match='"database": '):

@@ -5,6 +5,7 @@
 import asyncio
 import decimal
 import functools
+import sqlite3
 import threading
 from collections.abc import Iterator
 from contextlib import closing, contextmanager, suppress
@@ -18,6 +19,8 @@ from opentelemetry import trace
 from opentelemetry.sdk.trace import TracerProvider
 from opentelemetry.sdk.trace.export import SimpleSpanProcessor
 from opentelemetry.sdk.trace.export.in_memory_span_exporter import InMemorySpanExporter
+from sqlalchemy import NullPool, create_engine
+from sqlalchemy.orm import Session
 
 from mortarmq import Client, Publish
 from mortarmq.otel import OpenTelemetry
@@ -405,3 +408,53 @@ def test_inherited_context_shows_no_job_that_has_ended(app):
     job = app.task(lambda: contexts.append(copy_context()) or current_job().id, name="start").enqueue()
     app.drain()
     assert (job.result(0), contexts[0].run(current_job).id) == (job.id, None)
+
+
+@pytest.fixture(params=["sqlalchemy", "sqlite3"])
+def transaction(request):
+    """A middleware that provides an open transaction."""
+
+    def session(job):
+        with create_engine("sqlite://", poolclass=NullPool).connect() as link, Session(link) as db, db.begin():
+            yield db
+
+    def connection(job):
+        with closing(sqlite3.connect(":memory:")) as db, db:
+            db.execute("BEGIN")
+            yield db
+
+    return session if request.param == "sqlalchemy" else connection
+
+
+def test_enqueue_in_a_provided_transaction_is_refused(app, transaction):
+    mail = app.task(lambda number: None, name="mail")
+    helper = app.task(lambda: mail.enqueue(1), name="helper")
+
+    @app.task
+    def charge(db: object = provide(transaction)) -> None:
+        for call in (helper, lambda: mail.enqueue_many([1]), lambda: asyncio.run(mail.aenqueue(1))):
+            with pytest.raises(RuntimeError, match="follow_up.*connection=.*immediate=True"):
+                call()
+        assert mail.enqueued() == []
+
+    charge.enqueue()
+    assert app.drain() == 1
+
+
+def test_enqueue_after_the_commit_or_on_purpose_is_sent(app, transaction):
+    mail = app.task(lambda number: None, name="mail")
+    immediate = mail.options(immediate=True)
+
+    @app.task
+    def charge(db: object = provide(transaction)) -> None:
+        immediate.enqueue(1)
+        immediate.enqueue_many([2])
+        for misuse in (immediate.follow_up, lambda _: immediate.options(connection=db)):
+            with pytest.raises(TypeError, match="immediate"):
+                misuse(0)
+        db.commit()
+        mail.enqueue(3)
+        assert mail.enqueued() == [{"number": 1}, {"number": 2}, {"number": 3}]
+
+    charge.enqueue()
+    assert app.drain() == 4

@@ -204,3 +204,24 @@ test("a direct call names the provided value that it lacks", async () => {
   const plain = app.task(newName(), async (_input, job) => JSON.parse(JSON.stringify(await job)).attempt);
   assert.equal(await plain(), 1);
 });
+
+test("an enqueue in a provided transaction is refused, unless it is immediate", async () => {
+  const mail = newApp().app.task(newName(), () => {});
+  const transaction = (_job, next) => next({ db: { isTransaction: true } });
+  async function enqueue() {
+    for (const call of [() => mail.enqueue(0), () => mail.enqueueMany([0])]) {
+      await assert.rejects(call, /followUp.*connection.*immediate: true/);
+    }
+    await assert.rejects(mail.followUp(0, { immediate: true }), /unknown name "immediate"/);
+    await mail.enqueue(1, { immediate: true });
+    await mail.enqueueMany([2], { immediate: true });
+  }
+
+  const ofJob = await runInside((job, next) => transaction(job, next).then(() => mail.enqueue(3)), enqueue);
+  const ofStep = await runInside(
+    (_job, next) => next(),
+    (_input, { step }) => step.run("book", { use: transaction }, enqueue),
+  );
+  for (const job of [ofJob, ofStep]) await job.result();
+  assert.deepEqual(await mail.enqueued(), [1, 2, 3, 1, 2]);
+});

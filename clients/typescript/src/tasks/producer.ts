@@ -3,7 +3,7 @@
 import { randomUUID } from "node:crypto";
 import { types } from "node:util";
 
-import { checkNames, isIntegerIn, warn } from "../checks.js";
+import { checkFlag, checkNames, isIntegerIn, warn } from "../checks.js";
 import { nodesOf, type Client } from "../client/index.js";
 import { produce } from "../client/publish.js";
 import { shared } from "../copies.js";
@@ -18,6 +18,7 @@ import { JobHandle } from "./job.js";
 import { deriveKey } from "./key.js";
 import { headersOf, isUnique } from "./options.js";
 import { enclosure } from "./steps/enclosure.js";
+import { isInProvidedTransaction } from "./steps/transactions.js";
 import type { Definition, EnqueueOptions, FollowUpOptions, OutboxEnqueueOptions } from "./task.js";
 import { asMessage, isTopicMissing, openTopic, priorityConflict } from "./topic.js";
 
@@ -54,9 +55,9 @@ export class Producer {
     this.#task = task;
   }
 
-  async enqueue(client: Client, input: unknown, options: EnqueueOptions): Promise<JobHandle> {
+  async enqueue(client: Client, input: unknown, given: EnqueueOptions): Promise<JobHandle> {
     const { name, schema } = this.#task;
-    checkNames(options, ENQUEUE_OPTIONS);
+    const options = this.#checkDirect(given);
     this.#check(options);
     const { payload } = await encodeInput(name, schema, input);
 
@@ -68,8 +69,7 @@ export class Producer {
   }
 
   async enqueueMany(client: Client, inputs: readonly unknown[], given: EnqueueOptions): Promise<JobHandle[]> {
-    checkNames(given, ENQUEUE_OPTIONS);
-    const { idempotencyKey = randomUUID(), ...options } = given;
+    const { idempotencyKey = randomUUID(), ...options } = this.#checkDirect(given);
     checkIdempotencyKey(idempotencyKey);
 
     const jobs = await this.encodeMany(inputs, options);
@@ -172,6 +172,18 @@ export class Producer {
     return { ...given, key, delayMs: given.delayMs ?? options.debounceMs, headers: headersOf(name, options) };
   }
 
+  /** Checks jobs that are sent at once, and returns the options of their messages. */
+  #checkDirect(given: EnqueueOptions): EnqueueOptions {
+    checkNames(given, ENQUEUE_OPTIONS);
+    const { immediate, ...options } = given;
+    checkFlag("immediate", immediate);
+    if (immediate || !isInProvidedTransaction()) return options;
+
+    const problem = "this job's middleware has a transaction open, and the new job would run even after its rollback";
+    const remedy = "use `followUp`, or `{ connection: db }` with an outbox, or `{ immediate: true }` to send it anyway";
+    throw new Error(`${this.#task.name}: ${problem}; ${remedy}`);
+  }
+
   #check(options: EnqueueOptions): void {
     const { runAt, delayMs, priority, key } = options;
     const { maxPriority = 0, ordered, fair, debounceMs } = this.#task.options;
@@ -253,7 +265,16 @@ function publishOptions<Options extends EnqueueOptions>(options: Options): Omit<
 
 /** The broker's limit on the messages of a batch, and on the jobs of a wait. */
 export const BATCH_MAX = 1000;
-const ENQUEUE_OPTIONS = ["runAt", "delayMs", "key", "uniqueKey", "priority", "ttlMs", "idempotencyKey"] as const;
+const ENQUEUE_OPTIONS = [
+  "runAt",
+  "delayMs",
+  "key",
+  "uniqueKey",
+  "priority",
+  "ttlMs",
+  "idempotencyKey",
+  "immediate",
+] as const;
 const OUTBOX_OPTIONS = ["connection", "table", "runAt", "delayMs", "key", "uniqueKey", "priority"] as const;
 /** Also those of a follow-up. */
 export const CHILD_OPTIONS = ["runAt", "delayMs", "key", "uniqueKey", "priority", "ttlMs"] as const;

@@ -77,7 +77,7 @@ export interface StepOptions<Returned = unknown> {
 }
 
 /** A child is stored at most once, so it needs no idempotency key. */
-export type ChildOptions = Omit<EnqueueOptions, "idempotencyKey">;
+export type ChildOptions = Omit<EnqueueOptions, "idempotencyKey" | "immediate">;
 
 export interface StepWaitOptions<ReturnsExceptions extends boolean = boolean> {
   /** The time after which each unfinished job counts as a `ResultTimeoutError`. It continues all the same. */

@@ -51,9 +51,11 @@ export interface EnqueueOptions extends Omit<PublishOptions, "headers"> {
   uniqueKey?: string;
   /** Higher ones run first; from 0, the default, to the task's `maxPriority`. */
   priority?: number;
+  /** Sends the job even while the middleware of a running job has a transaction open, whose rollback leaves it. */
+  immediate?: boolean;
 }
 
-export interface OutboxEnqueueOptions extends Omit<EnqueueOptions, "ttlMs" | "idempotencyKey"> {
+export interface OutboxEnqueueOptions extends Omit<EnqueueOptions, "ttlMs" | "idempotencyKey" | "immediate"> {
   /** Holds the PostgreSQL transaction with which the job commits. */
   connection: Connection;
   /** The outbox table, as the relay's `--table`. */
@@ -61,7 +63,7 @@ export interface OutboxEnqueueOptions extends Omit<EnqueueOptions, "ttlMs" | "id
 }
 
 /** A follow-up is stored at most once, so it needs no idempotency key. */
-export type FollowUpOptions = Omit<EnqueueOptions, "idempotencyKey">;
+export type FollowUpOptions = Omit<EnqueueOptions, "idempotencyKey" | "immediate">;
 
 /** `Decoded` is the input as the function gets it, after any schema. `Provided` has the values of middleware. */
 export interface Task<Input, Result, Decoded = unknown, Provided = object> {

@@ -79,6 +79,7 @@ def publish_options(given: Mapping[str, Any]) -> dict[str, Any]:
     """The options of a job, with a delay from now in place of `run_at`."""
     options = dict(given)
     options.pop("database", None)
+    options.pop("immediate", None)
     if run_at := options.pop("run_at", None):
         options["delay"] = _delay(run_at)
     return options

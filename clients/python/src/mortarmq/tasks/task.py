@@ -22,6 +22,7 @@ from ._registry import Registry
 from ._runner.execution import current_execution
 from ._steps.inline import call_directly
 from ._steps.open_step import inside_run
+from ._steps.transactions import has_provided_transaction
 from ._topic import prepare_for_jobs, store
 from .job import Job
 from .listing import DeadJob, ListedJob, allow_missing_topic, arguments_in_order
@@ -40,6 +41,10 @@ _WAITING: tuple[views.JobFilter, ...] = ("retrying", "delayed", "pending")
 """A job that becomes due between two lists is in the later one."""
 _NO_CONNECTION = object()
 """The default, so that `connection=None` fails instead of enqueuing outside the transaction."""
+_IN_TRANSACTION = (
+    "this job's middleware has a transaction open, and the new job would run even after its rollback; "
+    "use `follow_up`, or `options(connection=db)` with an outbox, or `options(immediate=True)` to send it anyway"
+)
 
 
 class _TakesInput(Protocol[Input, Q, R]):
@@ -68,6 +73,7 @@ class Enqueuer(Generic[P, R]):
 
         Raises:
             TypeError: An argument does not match the function's signature or annotations.
+            RuntimeError: The middleware of the running job has a transaction open, whose rollback would leave this job.
             RefusedError: The job was not stored.
             OutcomeUnknownError: It may be stored. Enqueue it again with the error's `idempotency_key`.
         """
@@ -117,8 +123,8 @@ class Enqueuer(Generic[P, R]):
         task = self._definition
         if "idempotency_key" in self._options:
             raise TypeError(f"{task.name}: a follow-up is stored exactly once, so it takes no idempotency_key")
-        if "database" in self._options:
-            raise TypeError(f"{task.name}: a follow-up is stored with the ack of its job, so it takes no database")
+        if names := self._options.keys() & {"database", "immediate"}:
+            raise TypeError(f"{task.name}: a follow-up is stored with the ack of its job, so it takes no {min(names)}")
         execution = current_execution.get()
         if execution is None or not execution.is_running():
             raise RuntimeError(f"{task.name}: follow_up works only inside a job that a worker or `drain` runs")
@@ -144,6 +150,7 @@ class Enqueuer(Generic[P, R]):
         ttl: Duration | None = None,
         idempotency_key: str | None = None,
         database: str | None = None,
+        immediate: bool = False,
     ) -> "Enqueuer[P, R]": ...
 
     @overload
@@ -170,6 +177,7 @@ class Enqueuer(Generic[P, R]):
         ttl: Duration | None = None,
         idempotency_key: str | None = None,
         database: str | None = None,
+        immediate: bool = False,
         connection: object = _NO_CONNECTION,
         table: str | None = None,
     ) -> "Enqueuer[P, R] | OutboxEnqueuer[P]":
@@ -185,6 +193,7 @@ class Enqueuer(Generic[P, R]):
             ttl: Seconds from the enqueue after which the job is dropped if it has not started.
             idempotency_key: A repeat of this key returns the first job, by default for 5 minutes.
             database: If Django has transactions open on several databases, the alias of the one that the job joins.
+            immediate: Sends the job at once, even inside a transaction, so that it also runs after a rollback.
             connection: Inserts the job into the outbox table, in this connection's transaction, as `postgres.enqueue`
                 does. The enqueuer then returns a `message_id` instead of a job.
             table: The outbox table, as the relay's `--table`.
@@ -197,6 +206,7 @@ class Enqueuer(Generic[P, R]):
             "ttl": ttl,
             "idempotency_key": idempotency_key,
             "database": database,
+            "immediate": immediate or None,
         }
         options = {**self._options, **{name: value for name, value in given.items() if value is not None}}
         _check_options(self._definition, options)
@@ -215,7 +225,9 @@ class Enqueuer(Generic[P, R]):
         return Job(published.id, self._registry)
 
     def _insert(self, payloads: Sequence[Mapping[str, object]], is_batch: bool) -> list[Job[R]]:
-        """Stores the jobs in a transaction of Django. It returns none if there is no transaction."""
+        """Stores the jobs in a transaction of Django. It returns none if they must be sent now."""
+        if "immediate" in self._options:
+            return []
 
         def messages() -> list[Outgoing]:
             outgoing = self._messages(payloads)
@@ -225,6 +237,8 @@ class Enqueuer(Generic[P, R]):
             return outgoing
 
         ids = _django.store(self._registry, self._definition, self._options.get("database"), messages)
+        if not ids and has_provided_transaction():
+            raise RuntimeError(f"{self.name}: {_IN_TRANSACTION}")
         return [Job(job_id, self._registry) for job_id in ids]
 
     def _payloads(
@@ -282,7 +296,7 @@ class OutboxEnqueuer(Generic[P]):
         connection: object,
         table: str | None,
     ) -> None:
-        for name in ("ttl", "idempotency_key", "database"):
+        for name in ("ttl", "idempotency_key", "database", "immediate"):
             if name in options:
                 raise TypeError(f"{name} cannot be combined with connection, because the outbox does not store it")
 
@@ -411,6 +425,9 @@ def _check_options(task: Definition, options: Mapping[str, Any]) -> None:
             raise ValueError("run_at must have a time zone, as in `datetime.now(UTC)`")
         if "delay" in options:
             raise TypeError("pass run_at or delay, not both")
+
+    if "immediate" in options and "database" in options:
+        raise TypeError("pass immediate or database, not both")
 
     for name in ("delay", "ttl"):
         if name in options and (value := seconds(name, options[name])) < 0:

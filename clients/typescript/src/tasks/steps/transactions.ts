@@ -1,4 +1,15 @@
-/** Recognizes the database transactions that middleware provides. A rollback would undo the work of a saved step. */
+/** Recognizes the database transactions that middleware provides. A rollback undoes no save and no enqueue. */
+
+import { currentAttempt } from "../../runner/attempt.js";
+import { enclosure } from "./enclosure.js";
+
+/** Most transactions do not show that they have ended, so middleware that enqueues after its commit is not checked. */
+export function isInProvidedTransaction(): boolean {
+  const attempt = currentAttempt.getStore();
+  if (!attempt?.isInFunction) return false;
+  const caller = enclosure.getStore();
+  return hasTransaction((typeof caller === "object" ? caller.job : undefined) ?? attempt.job);
+}
 
 export function hasTransaction(provided: object): boolean {
   return Object.entries(provided).some(([name, value]) => name !== "input" && isTransaction(value));

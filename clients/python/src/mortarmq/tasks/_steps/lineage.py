@@ -20,6 +20,8 @@ def child_options(
 ) -> dict[str, Any]:
     """Refuses a child that could only run after one of its ancestors, or that lacks the key for its order."""
     job, child, options = parent.message, task._definition, dict(task._options)
+    if "immediate" in options:
+        raise Reject(f"{child.name}: a child is stored with its step, so it cannot be immediate")
     if problem := child.missing_key(options.get("key")):
         raise Reject(problem)
 

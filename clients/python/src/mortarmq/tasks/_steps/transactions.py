@@ -1,13 +1,15 @@
-"""Finds the open database transactions that a worker can see. A rollback would not undo the save of a step."""
+"""Finds the open database transactions that a worker can see. A rollback undoes no save and no enqueue."""
 
 import sys
-from collections.abc import Iterable
+from collections.abc import Collection
 from contextvars import ContextVar
 from typing import Any
 
 from ...errors import Reject
 
 _provided: ContextVar[tuple[object, ...]] = ContextVar("mortarmq_provided", default=())
+_job_provided: ContextVar[tuple[object, ...]] = ContextVar("mortarmq_job_provided", default=())
+"""As `_provided`, but a direct call leaves it alone, because its enqueues are as real as those of its caller."""
 _outer_depths: ContextVar[dict[Any, int] | None] = ContextVar("mortarmq_outer_depths", default=None)
 """For each connection of Django, the `atomic` blocks that surround the attempt, such as those of a `TestCase`."""
 job_depths: ContextVar[dict[Any, int] | None] = ContextVar("mortarmq_job_depths", default=None)
@@ -22,21 +24,28 @@ class Watch:
         self._is_direct = is_direct
 
     def __enter__(self) -> "Watch":
-        self._outer = (_provided.get(), _outer_depths.get(), job_depths.get())
+        self._outer = (_provided.get(), _outer_depths.get(), job_depths.get(), _job_provided.get())
         if self._is_attempt:
             _provided.set(())
             _outer_depths.set({it: len(it.atomic_blocks) for it in _django_connections()})
             if not self._is_direct:
                 job_depths.set(_outer_depths.get())
+                _job_provided.set(())
         return self
 
     def __exit__(self, *exception: object) -> None:
         _provided.set(self._outer[0])
         _outer_depths.set(self._outer[1])
         job_depths.set(self._outer[2])
+        _job_provided.set(self._outer[3])
 
-    def add(self, values: Iterable[object]) -> None:
-        _provided.set((*_provided.get(), *values))
+    def add(self, values: Collection[object]) -> None:
+        for variable in (_provided, _job_provided):
+            variable.set((*variable.get(), *values))
+
+
+def has_provided_transaction() -> bool:
+    return any(map(_is_in_transaction, _job_provided.get()))
 
 
 def check_no_transaction(step: str) -> None:
