@@ -65,6 +65,7 @@ export class Nodes {
       "content-type": "application/json",
       ...authorization(options),
     };
+    this.refusal = refusalOfPlainHttp(this.urls);
     this.isPrivate = !this.headers.authorization && this.urls.every((url) => THIS_HOST.test(new URL(url).hostname));
   }
 
@@ -86,10 +87,23 @@ export class Nodes {
 const THIS_HOST = /^((.+\.)?localhost|127\.[\d.]+|0\.0\.0\.0|\[::1?\])$/;
 
 export const DEFAULT_URL = "http://127.0.0.1:7191";
+/** The variable that has the URLs of the test brokers, newest last. Child processes inherit it. */
+export const TEST_BROKERS = "MORTARMQ_TEST_BROKERS";
 
 /** Names a worker to the broker, which shows it to the operator. */
 export function workerHeaders(): Record<string, string> {
   return { "x-narad-client": `mortarmq-js ${encodeURIComponent(hostname()).slice(0, 96)}:${process.pid}` };
+}
+
+/** Only requests fail, because an app is created at import, before a test starts the broker that replaces these. */
+function refusalOfPlainHttp(urls: readonly string[]): string | undefined {
+  if (!process.env.MORTARMQ_TLS_CA) return undefined;
+  const testBrokers = process.env[TEST_BROKERS]?.split(",") ?? [];
+  const plain = urls.find((url) => url.startsWith("http:") && !testBrokers.includes(url));
+  if (!plain) return undefined;
+
+  const problem = `MORTARMQ_TLS_CA is set, but ${plain} would send everything without encryption`;
+  return `${problem}; write ${plain.replace("http", "https")}, or unset the variable`;
 }
 
 function baseUrl(text: string): string {

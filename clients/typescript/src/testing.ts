@@ -10,8 +10,8 @@ import { join, resolve } from "node:path";
 
 import { BrokerProcess, findBinary } from "./broker.js";
 import { checkFlag, checkNames } from "./checks.js";
-import { Client } from "./client/index.js";
-import { listTestBroker, realProcess, unlistTestBroker, withoutRedirect } from "./client/redirect.js";
+import type { Client } from "./client/index.js";
+import { listTestBroker, realProcess, testClient, unlistTestBroker, withoutRedirect } from "./client/redirect.js";
 import type { ClientOptions } from "./nodes.js";
 import { shareClasses } from "./copies.js";
 
@@ -72,7 +72,7 @@ export class Broker {
 
   /** A new client of this broker. It ignores `MORTARMQ_TOKEN`. */
   client(options: Omit<ClientOptions, "urls"> = {}): Client {
-    return new Client({ token: options.auth ? undefined : "", ...options, urls: this.url });
+    return testClient({ token: options.auth ? undefined : "", ...options, urls: this.url });
   }
 
   /** Ends the node with SIGKILL, and keeps its data. */

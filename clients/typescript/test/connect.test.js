@@ -183,3 +183,29 @@ test("requests use any fetch that is replaced after the import", async (t) => {
     await client.listTopics();`;
   assert.equal(runProgram(program, { MORTARMQ_URL: broker.url }), "called\n");
 });
+
+test("the CA of the environment refuses plain HTTP, except to a test broker", async (t) => {
+  const url = await downUrl(t);
+  const source = `
+    import assert from "node:assert/strict";
+    import { Client } from "mortarmq";
+    import { App } from "mortarmq/tasks";
+    import { Broker } from "mortarmq/testing";
+
+    const app = new App({ name: "shop", timeoutMs: 500 });
+    const task = app.task("mail", () => {});
+    for (const call of [() => app.client.listTopics(), () => task.enqueue(), () => app.run()]) {
+      await assert.rejects(call, /MORTARMQ_TLS_CA is set, but .* without encryption; write https:/);
+    }
+
+    const broker = await Broker.start();
+    await task.enqueue();
+    await new Client({ urls: broker.url, token: "" }).listTopics();
+    await broker.stop();
+
+    const unlisted = await Broker.start({ redirectApps: false });
+    await unlisted.client().listTopics();
+    await unlisted.stop();`;
+  const variables = { MORTARMQ_TEST_REAL_BROKER: "1", MORTARMQ_TEST_BROKERS: "", MORTARMQ_TOKEN: "secret" };
+  runProgram(source, { ...variables, MORTARMQ_URL: url, MORTARMQ_TLS_CA: "ca.pem" });
+});

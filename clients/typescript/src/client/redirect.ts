@@ -3,6 +3,7 @@
 import { runInThisContext } from "node:vm";
 
 import { shared } from "../copies.js";
+import { TEST_BROKERS, type ClientOptions } from "../nodes.js";
 import { Client, nodesOf } from "./index.js";
 
 /** Returns the client itself, unless test brokers run and it leads to another broker, or a test runs without one. */
@@ -15,9 +16,16 @@ export function redirected(client: Client): Client {
   if (urls.every((url) => brokers.includes(url))) return client;
 
   const clients = substitutes.get(newest) ?? new WeakMap<Client, Client>();
-  const substitute = clients.get(client) ?? new Client({ urls: newest, token: "", timeoutMs, tracing });
+  const substitute = clients.get(client) ?? testClient({ urls: newest, token: "", timeoutMs, tracing });
   substitutes.set(newest, clients.set(client, substitute));
   return substitute;
+}
+
+/** A client of a test broker, which has no TLS, even if the environment has a CA and does not list that broker. */
+export function testClient(options: ClientOptions): Client {
+  const client = new Client(options);
+  nodesOf(client).refusal = undefined;
+  return client;
 }
 
 /** A client whose requests fail with the reason. Nothing else may, because a task can be called without any broker. */
@@ -54,18 +62,16 @@ export function realProcess(): NodeJS.Process {
 
 function writeVariable(urls: string[]): void {
   for (const { env } of [process, realProcess()]) {
-    if (urls.length > 0) env[VARIABLE] = urls.join(",");
-    else Reflect.deleteProperty(env, VARIABLE);
+    if (urls.length > 0) env[TEST_BROKERS] = urls.join(",");
+    else Reflect.deleteProperty(env, TEST_BROKERS);
   }
 }
 
 function listedBrokers(): string[] {
-  const inherited = process.env[VARIABLE]?.split(",").filter((url) => url && !ownBrokers.has(url)) ?? [];
+  const inherited = process.env[TEST_BROKERS]?.split(",").filter((url) => url && !ownBrokers.has(url)) ?? [];
   return [...inherited, ...ownBrokers];
 }
 
-/** Has the URLs of the test brokers, newest last. Child processes inherit it. */
-const VARIABLE = "MORTARMQ_TEST_BROKERS";
 /** Those that this process has started. They count even after a test has restored an earlier environment. */
 const ownBrokers = shared("testBrokers", () => new Set<string>());
 /** By the URL of a test broker. Tasks remember their topics for each client, so no client serves two brokers. */
