@@ -305,3 +305,10 @@ def test_drain_skips_the_pause_of_a_task_with_its_delays(app):
 def test_pause_is_at_most_a_day():
     with pytest.raises(ValueError, match="from 0 to 86400 seconds"):
         Postpone(86_401, pause_task=True)
+
+
+def test_returned_exception_fails_the_attempt(app):
+    job = app.task(lambda: ValueError("declined"), name="charge", max_attempts=1).enqueue()
+    app.drain(raise_errors=False)
+    status = job.status()
+    assert (status["state_name"], "ValueError('declined') instead of raising" in status["last_error"]) == ("dead", True)

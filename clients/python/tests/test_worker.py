@@ -493,6 +493,7 @@ def test_a_bad_option_is_named(option):
     [
         (Retry(delay=1), "instead of raising"),
         (Reject, "instead of raising"),
+        (ValueError, "instead of raising"),
         ([Publish("next", [1])], "output would be lost"),
         (Outgoing(1), "output would be lost"),
         (map(print, [1]), "instead of doing its work"),
@@ -505,7 +506,14 @@ def test_p4_mistaken_result_acks_nothing(client, topic, drain, result, mistake):
     assert counters(client, topic) == {"depth": 1}
 
 
-@pytest.mark.parametrize("result", [ValueError(), counters, Future(), [Future()]])
+def test_p4_returned_exception_fails_its_attempt(client, topic, drain):
+    attempts, result = [], ValueError("declined")
+    client.publish(topic, 1)
+    drain(topic, lambda message: attempts.append(message.attempt) or (result if message.attempt == 1 else None))
+    assert attempts == [1, 2]
+
+
+@pytest.mark.parametrize("result", [counters, Future(), [Future()]])
 def test_suspicious_result_warns_once(client, topic, drain, caplog, result):
     client.publish_batch(topic, [1, 2])
     drain(topic, lambda _: result)

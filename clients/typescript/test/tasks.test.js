@@ -93,6 +93,13 @@ test("JSON changes no input", async () => {
   }
 });
 
+test("a returned error fails the attempt", async () => {
+  const { task, drain } = define({ maxAttempts: 1 }, () => new RangeError("declined"));
+  const job = await task.enqueue();
+  await drain();
+  await assert.rejects(job.result(), { name: "JobFailedError", message: /returned RangeError instead of throwing/ });
+});
+
 test("an integer that JavaScript cannot hold fails the attempt", async () => {
   const { app, task, drain } = define({ maxAttempts: 1 }, (input) => input);
   const exact = [2 ** 53, 2 ** 60, -1e300, 0.1234567890123456, 'a "1234567890123456789"'];

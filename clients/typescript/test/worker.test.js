@@ -434,13 +434,20 @@ test("P4: a mistaken result acks nothing", async (t) => {
   assert.deepEqual(await counters(topic), { depth: 1 });
 });
 
+test("P4: a returned error fails its attempt", async (t) => {
+  const [topic, attempts] = [await newTopic(), []];
+  await client.publish(topic, 1);
+  await drain(t, topic, ({ attempt }) => (attempts.push(attempt) === 1 ? new Error("declined") : undefined));
+  assert.deepEqual(attempts, [1, 2]);
+});
+
 test("a handler with a callback gets a warning", async (t) => {
   const { log } = start(t, await newTopic(), (_message, done) => done());
   assert.match(log[0], /no callback/);
 });
 
 test("a suspicious result or an empty group warns once", async (t) => {
-  for (const [result, group] of [[new Error()], [() => {}], [[sleep(1)]], [undefined, ""]]) {
+  for (const [result, group] of [[() => {}], [[sleep(1)]], [undefined, ""]]) {
     const topic = await newTopic();
     await client.publishBatch(topic, batchOf(2));
 

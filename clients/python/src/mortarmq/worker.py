@@ -137,6 +137,11 @@ class _BaseWorker(Generic[C, R]):
     def _is_duplicated(self, message: Delivery) -> bool:
         return self._duplicates > 0 and random.random() < self._duplicates and not message.lease_lost
 
+    def _settle_mistake(self, mistake: TypeError) -> Settlement:
+        if mistake.__cause__ is not None:
+            raise mistake
+        return self._stop_and_release(mistake)
+
     def _stop_and_release(self, mistake: Exception) -> Settlement:
         self._stop(mistake)
         return RELEASE
@@ -231,7 +236,7 @@ class Worker(_BaseWorker[Client, object]):
         if result is not None and inspect.isawaitable(result):
             return self._stop_and_release(TypeError(f"the handler returned {result!r} instead of doing its work"))
         if mistake := find_mistake(result):
-            return self._stop_and_release(mistake)
+            return self._settle_mistake(mistake)
         warn_if_suspicious(message, result)
 
         if self._is_duplicated(message):
@@ -311,7 +316,7 @@ class AsyncWorker(_BaseWorker[AsyncClient, Awaitable[object]]):
             result = await pending
 
         if mistake := find_mistake(result):
-            return self._stop_and_release(mistake)
+            return self._settle_mistake(mistake)
         warn_if_suspicious(message, result)
 
         if self._is_duplicated(message):

@@ -27,11 +27,17 @@ export function truncate(text: string, bytes: number): string {
   return text.slice(0, new TextEncoder().encodeInto(text, new Uint8Array(bytes)).read);
 }
 
-/** An error if a handler's result shows that it did not mean a plain ack. */
+/**
+ * An error if a handler's result shows that it did not mean a plain ack.
+ * It has a cause if the result reports a failure of this message only, which is no reason to stop a worker.
+ */
 export function findMistake(result: unknown): TypeError | undefined {
   if (result === undefined) return undefined;
-  if (isVerdict(result)) return new TypeError(`the handler returned ${result.name} instead of throwing it`);
-  if (typeof result === "function" && isVerdict(result.prototype))
+  if (isError(result)) {
+    const options = isVerdict(result) ? {} : { cause: result };
+    return new TypeError(`the handler returned ${result.name} instead of throwing it`, options);
+  }
+  if (typeof result === "function" && (result === Error || isError(result.prototype)))
     return new TypeError("the handler returned an error class instead of throwing an instance");
   if (types.isGeneratorObject(result))
     return new TypeError("the handler returned a generator instead of doing its work");
@@ -55,7 +61,6 @@ export function suspiciousResultCheck(warn: (text: string) => void): (result: un
 }
 
 function suspiciousKind(result: unknown): string | undefined {
-  if (isError(result)) return "an error";
   if (typeof result === "function") return "a function";
   if (Array.isArray(result) && result.some(types.isPromise)) return "promises without Promise.all";
   return undefined;

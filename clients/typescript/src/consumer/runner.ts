@@ -96,6 +96,7 @@ export class Runner {
     let result = await this.#call(lease);
     checkNotPostponed(lease.message);
     const mistake = findMistake(result);
+    if (mistake?.cause) throw mistake;
     if (mistake) {
       this.consumer.stop({ error: mistake });
       return RELEASE;

@@ -96,11 +96,17 @@ def check_callable(name: str, function: object, *parameters: str) -> None:
 
 
 def find_mistake(result: object) -> TypeError | None:
-    """An error if a handler's result shows that it did not mean a plain ack."""
+    """An error if a handler's result shows that it did not mean a plain ack.
+
+    Its cause is set if the result reports a failure of this message only, which is no reason to stop a worker.
+    """
     if result is None or isinstance(result, Publish):
         return None
-    if isinstance(result, Postpone | Reject | Retry) or result is Postpone or result is Reject or result is Retry:
-        return TypeError(f"the handler returned {result!r} instead of raising it")
+    if issubclass(kind := result if isinstance(result, type) else type(result), BaseException):
+        mistake = TypeError(f"the handler returned {result!r} instead of raising it")
+        if isinstance(result, BaseException) and not issubclass(kind, Postpone | Reject | Retry):
+            mistake.__cause__ = result
+        return mistake
 
     if isinstance(result, _UNFINISHED):
         return TypeError(f"the handler returned {result!r} instead of doing its work")
@@ -118,9 +124,7 @@ def warn_if_suspicious(message: Delivery, result: object) -> None:
     if result is None:
         return
 
-    if isinstance(result, BaseException):
-        _warn_once(message.topic, message.group, "an exception")
-    elif isinstance(result, _FUNCTIONS):
+    if isinstance(result, _FUNCTIONS):
         _warn_once(message.topic, message.group, "a function")
     elif has_pending_future(result):
         _warn_once(message.topic, message.group, "a pending future")
