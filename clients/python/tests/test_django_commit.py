@@ -29,7 +29,7 @@ from django.test import modify_settings
 from django_project.fixtures import *  # noqa: F403
 from django_project.fixtures import errors, outcome, status
 from harness import until
-from mortarmq import Client, InvalidRequestError, NotFoundError, Outgoing
+from mortarmq import Client, InvalidRequestError, NotFoundError, OutcomeUnknownError, Outgoing
 from mortarmq.tasks import App, JobFailedError, step
 
 on_each_database = pytest.mark.parametrize("database", ["default", "postgres"])
@@ -441,6 +441,41 @@ def test_sender_repeats_nothing_after_a_stall_or_a_locked_database(app, note, no
     # The broker forgets the idempotency keys of a topic with it.
     app.client.delete_topic("note")
     assert (sender.send(), note.enqueued()) == ({}, [])
+
+
+@pytest.mark.parametrize("fate", ["stored", "lost", "deleted"])
+def test_row_is_stored_once_after_a_lost_response_and_a_long_outage(app, note, unsent, no_senders, monkeypatch, fate):
+    send, sender = Client._send, outbox("sender").Sender("default")
+
+    def commit(*values):
+        with transaction.atomic():
+            note.options(key="k").enqueue_many(values)
+
+    def lose_response(client, request):
+        if fate != "lost":
+            send(client, request)
+        raise OutcomeUnknownError("no response")
+
+    commit(1)
+    sender.send_or_raise()
+    commit(2, 3)
+    with monkeypatch.context() as patch:
+        patch.setattr(Client, "_send", lose_response)
+        assert len(sender.send()) == 1
+
+    # To the broker, another idempotency key is like one whose window has passed.
+    for row in unsent():
+        row.message = row.message.replace(row.id, f"later {row.id}")
+        row.save()
+    if fate == "deleted":
+        app.client.delete_topic("note")
+
+    commit(4)
+    outbox("sender").Sender("default").send_or_raise()
+    commit(5)
+    sender.send_or_raise()
+    sent = [message.json()["value"] for message in app.client.peek("note")]
+    assert (sent, unsent()) == ([2, 3, 4, 5] if fate == "deleted" else [1, 2, 3, 4, 5], [])
 
 
 def test_sqlite_transaction_that_reads_first_waits_for_the_sender(tasks, payments, run):

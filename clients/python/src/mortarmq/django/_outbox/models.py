@@ -24,6 +24,9 @@ class UnsentJob(_Job):
     """When the message's delay and TTL began."""
     error: models.TextField[str | None, str | None] = models.TextField(null=True)
     """Why the broker has refused the job. Senders skip it until this is null again."""
+    producer_id: models.BigIntegerField[int | None, int | None] = models.BigIntegerField(null=True)
+    """With `producer_seq`, identifies a publish of the job that got no response, so that any sender can repeat it."""
+    producer_seq: models.BigIntegerField[int | None, int | None] = models.BigIntegerField(null=True)
 
     class Meta:
         db_table = "mortarmq_unsent_job"

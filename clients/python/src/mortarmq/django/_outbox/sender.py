@@ -2,24 +2,28 @@
 
 Senders take no locks, so several may publish one row, and its idempotency key stores it once. Each publishes the oldest
 rows of a topic, in their order. A row that it does not see is therefore stored already, or has not committed.
+
+An outage can outlast an idempotency key, but the broker remembers a producer for a day. A publish that gets no response
+therefore leaves its producer id and sequence in its rows, and every sender repeats it with those.
 """
 
 import itertools
 import json
 import math
+import secrets
 import time
 from collections import defaultdict
 from collections.abc import Iterable, Sequence
 from dataclasses import replace
-from typing import Any, TypeVar
+from typing import Any, NamedTuple, TypeVar
 
 from django.db import connections, transaction
 
 from ... import _operations as operations
 from ..._operations import Operation
 from ..._retry import Request
-from ...errors import ConflictError, InvalidRequestError, RefusedError, UnavailableError
-from ...message import log
+from ...errors import ConflictError, InvalidRequestError, OutcomeUnknownError, RefusedError, UnavailableError
+from ...message import Published, log
 from ...tasks._status import read_jobs
 from ...tasks._topic import prepare_for_jobs, store
 from .. import _transactions
@@ -41,6 +45,7 @@ _KEEP_MS = 8 * 86_400_000
 """The time between two checks whether the broker still has a sent job. It outlasts the default retention."""
 _KNOWN_MAX = 10_000
 _FULL = "QUEUE_FULL"
+_UNUSABLE_SEQUENCE = ("SEQ_EXPIRED", "SEQ_GAP", "PRODUCER_SEQ_INVALID")
 
 broker_ids: dict[str, str] = {}
 """By the id of a row. A job can run, and even end, before its sender has written this to the database."""
@@ -48,6 +53,16 @@ broker_ids: dict[str, str] = {}
 
 class UnknownTaskError(Exception):
     """The rows of a topic are left to other processes."""
+
+
+class _Position(NamedTuple):
+    """The number of a message in a producer stream."""
+
+    producer_id: int
+    producer_seq: int
+
+    def plus(self, count: int) -> "_Position":
+        return _Position(self.producer_id, self.producer_seq + count)
 
 
 def remember(job_id: str, broker_id: str) -> None:
@@ -66,6 +81,10 @@ class Sender:
         self.alias = alias
         self._published: list[SentJob] = []
         """The jobs whose rows it has yet to delete. They are not sent again, however long the database is locked."""
+        self._unconfirmed: dict[str, _Position] = {}
+        """By id, the rows whose publish got no response, until the rows say so."""
+        self._streams: dict[Name, _Position] = {}
+        """The next position for each topic. A failure ends a stream, because its number may have been used."""
         self._refusals: list[Exception] = []
         self._read_at = 0.0
 
@@ -80,7 +99,8 @@ class Sender:
                 try:
                     if name not in known:
                         raise UnknownTaskError("this process has not imported the task")
-                    self._publish(known[name], batch)
+                    for run in _runs(batch):
+                        self._publish(known[name], run)
                 except Exception as error:
                     failures[name] = error
             self._record()
@@ -118,14 +138,12 @@ class Sender:
         return [row for row, size in zip(rows, sizes_before, strict=False) if size < _BATCH_BYTES]
 
     def _publish(self, route: Route, rows: Sequence[UnsentJob]) -> None:
-        task, messages = route.task, [_message(row) for row in rows]
-        priority = max(message.get("priority", 0) for message in messages)
+        priority = max(_message(row).get("priority", 0) for row in rows)
         # An error here is the topic's, and must not mark a row.
-        self._run(route, prepare_for_jobs(task, priority))
+        self._run(route, prepare_for_jobs(route.task, priority))
 
         try:
-            publish = store(task, priority, lambda: operations._produce(task.name, messages, rows[0].id, {}))
-            published = self._run(route, publish)
+            published = self._produce(route, rows, priority)
         except RefusedError as error:
             # Without a code, the answer is not a broker's. A proxy's limit on the size still applies to the row.
             is_final = error.status == 413 or (isinstance(error, InvalidRequestError | ConflictError) and error.code)
@@ -144,6 +162,31 @@ class Sender:
             self._published.append(sent)
             if not connections[self.alias].in_atomic_block:
                 remember(row.id, job.id)
+
+    def _produce(self, route: Route, rows: Sequence[UnsentJob], priority: int) -> list[Published]:
+        task, messages, ids = route.task, [_message(row) for row in rows], [row.id for row in rows]
+        name, repeated = (rows[0].backend, rows[0].topic), _position_of(rows[0])
+        known = repeated or self._streams.pop(name, None)
+        start = known or _Position(secrets.randbits(62) + 1, 1)
+        headers = {"Mortar-Producer-Id": str(start.producer_id), "Mortar-Producer-Seq": str(start.producer_seq)}
+        try:
+            publish = store(task, priority, lambda: operations._produce(task.name, messages, ids[0], headers))
+            published = self._run(route, publish)
+        except (OutcomeUnknownError, RefusedError) as error:
+            # The broker has forgotten the stream, or never got its earlier messages. The idempotency keys remain.
+            if known and error.code in _UNUSABLE_SEQUENCE:
+                if repeated:
+                    UnsentJob.objects.using(self.alias).filter(id__in=ids).update(producer_id=None, producer_seq=None)
+                for row in rows:
+                    row.producer_id = row.producer_seq = None
+                return self._produce(route, rows, priority)
+            if isinstance(error, OutcomeUnknownError) and not repeated:
+                self._unconfirmed |= {job_id: start.plus(index) for index, job_id in enumerate(ids)}
+            raise
+
+        if not repeated:
+            self._streams[name] = start.plus(len(rows))
+        return published
 
     def _run(self, route: Route, operation: Operation[T]) -> T:
         client = route.registry.client
@@ -167,6 +210,10 @@ class Sender:
             log.error(text, row.topic, row.id, _transactions.TABLE, reason)
 
     def _record(self) -> None:
+        # Of two publishes without a response, the first is the one that the broker would have stored.
+        for job_id, position in self._unconfirmed.items():
+            UnsentJob.objects.using(self.alias).filter(id=job_id, producer_id=None).update(**position._asdict())
+        self._unconfirmed.clear()
         if not self._published:
             return
 
@@ -190,6 +237,23 @@ def _by_name(rows: Iterable[Row]) -> dict[Name, list[Row]]:
     for row in rows:
         groups[row.backend, row.topic].append(row)
     return groups
+
+
+def _position_of(row: UnsentJob) -> _Position | None:
+    return _Position(row.producer_id, row.producer_seq) if row.producer_id and row.producer_seq else None
+
+
+def _runs(rows: Sequence[UnsentJob]) -> list[list[UnsentJob]]:
+    """Splits rows into requests, whose rows have either no positions or consecutive ones."""
+    runs: list[list[UnsentJob]] = []
+    expected = None
+    for row in rows:
+        position = _position_of(row)
+        if not runs or position != expected:
+            runs.append([])
+        runs[-1].append(row)
+        expected = position.plus(1) if position else None
+    return runs
 
 
 def _message(row: UnsentJob) -> dict[str, Any]:

@@ -15,6 +15,8 @@ class Migration(migrations.Migration):
                 ("message", models.TextField()),
                 ("enqueued_ms", models.BigIntegerField()),
                 ("error", models.TextField(null=True)),
+                ("producer_id", models.BigIntegerField(null=True)),
+                ("producer_seq", models.BigIntegerField(null=True)),
             ],
             options={"db_table": "mortarmq_unsent_job", "default_permissions": ()},
         ),
