@@ -138,6 +138,41 @@ def test_a_direct_call_runs_the_rounds_of_a_loop(app, double):
     assert app.task(lambda: step.loop("grow", grow, 1), name="parent")() == [8]
 
 
+@pytest.mark.parametrize("is_direct", [True, False])
+def test_a_round_may_change_only_what_outlasts_its_run(app, is_direct):
+    recorded, calls = [], 0
+
+    def collect(into: list[int], number: int) -> int | step.Done[None]:
+        nonlocal calls
+        calls += 1
+        into.append(number)
+        return step.done() if number else 1
+
+    @app.task
+    def parent(is_lost: bool) -> None:
+        step.loop("rounds", functools.partial(collect, [] if is_lost else recorded), 0)
+
+    def call(is_lost):
+        return parent(is_lost) if is_direct else (parent.enqueue(is_lost), app.drain())
+
+    call(False)
+    assert (recorded, calls) == ([0, 1], 2)
+    with pytest.raises(Reject, match="has changed 'into'"):
+        call(True)
+
+
+def new_service():
+    cache = []
+    return lambda: step.loop("rounds", lambda _: cache.append(1) or step.done("synced"), 0)
+
+
+sync = new_service()
+
+
+def test_the_cache_of_a_service_that_a_task_uses_outlasts_its_run(app):
+    assert app.task(lambda: [sync()], name="parent")() == ["synced"]
+
+
 def test_a_direct_call_inside_a_job_has_its_own_steps(app):
     @app.task
     def inner(number: int) -> int:

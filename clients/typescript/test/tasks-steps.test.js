@@ -1,6 +1,7 @@
 // Steps in direct calls, in a drain and in a worker inside the program. tests/clients/workers covers the command.
 
 import assert from "node:assert/strict";
+import { spawnSync } from "node:child_process";
 import { test } from "node:test";
 import { setImmediate as nextTurn, setTimeout as sleep } from "node:timers/promises";
 import { setFlagsFromString } from "node:v8";
@@ -42,6 +43,52 @@ test("a direct call runs steps and children at once, and does not sleep", async 
   });
 
   assert.deepEqual(await parent({}, { factor: 10 }), [[10, 20], 7]);
+});
+
+test("a round may change only what outlasts its run, in a direct call and in a drain", async () => {
+  const { app } = newApp();
+  const recorded = [];
+  let calls = 0;
+  function collect(step, into) {
+    return step.loop("rounds", 0, (number) => {
+      calls++;
+      into.push(number);
+      return number ? step.done() : 1;
+    });
+  }
+  const parent = app.task(newName(), ({ isLost }, { step }) => collect(step, isLost ? [] : recorded));
+
+  for (const call of [parent, (input) => parent.enqueue(input).then(() => app.drain(STRICT))]) {
+    await call({ isLost: false });
+    assert.deepEqual(recorded.splice(0), [0, 1]);
+    await assert.rejects(call({ isLost: true }), /has changed "into"/);
+  }
+  assert.equal(calls, 6);
+});
+
+test("the cache of a service that a task uses outlasts its run", async () => {
+  function newService() {
+    const cache = new Map();
+    return { sync: (step) => step.loop("rounds", 0, () => step.done(cache.set(cache.size, 1).size)) };
+  }
+  const service = newService();
+  const parent = newApp().app.task(newName(), (_input, { step }) => service.sync(step));
+  assert.deepEqual([await parent(), await parent()], [1, 2]);
+});
+
+test("the variables of a CommonJS module outlast a run, and nothing is printed at its exit", () => {
+  const program = `
+    const { App } = require("mortarmq/tasks");
+    const helper = new Function("let calls = 0; return (step) => step.loop('a', 0, () => step.done(++calls));")();
+    const task = new App().task("task", async (_input, { step }) => {
+      console.log(await helper(step));
+      let first, second;
+      await step.loop("b", 0, () => step.done(([first, second] = [1, 2])));
+    });
+    task().catch(({ message }) => console.log(message)).then(() => process.exit());`;
+  const { stdout, stderr } = spawnSync(process.execPath, ["--eval", program], { encoding: "utf8" });
+  assert.match(stdout, /^1\n.*has changed "first"/);
+  assert.equal(stderr, "");
 });
 
 test("a direct call waits for stored jobs too", async () => {

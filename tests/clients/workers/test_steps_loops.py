@@ -1,5 +1,7 @@
 """Loops that drop their rounds, what a resume reads, and a retry from a step."""
 
+import re
+
 from harness import until
 
 from .scripts import HOUR_MS, fan_out, hold, op, run, sleep, start, text, wait
@@ -42,6 +44,26 @@ def test_a_loop_refuses_what_a_resume_would_lose(steps):
     for script, phrase in [(loop("a", 2, follow_up), "follow-ups are pending"), (loop("a/b", 1), "cannot name a loop")]:
         status = steps.death(steps.enqueue(script))
         assert (status["attempts"], phrase in status["last_error"]) == (1, True)
+
+
+def test_a_round_that_changes_a_variable_outside_it_is_refused(steps):
+    steps.serve()
+    cases = [{"change": it} for it in ("results", "total", "seen", "by_id", "groups")]
+    cases += [{"change": it, "size": 5000} for it in ("results", "by_id")]
+    # The resume skips this step, so only the run that is suspended sees the change.
+    cases.append({"change": "results", "in_step": True, "script": [sleep("nap", 30)]})
+    jobs = steps.enqueue_all([[op("try", script=[op("collect", **case)])] for case in cases])
+
+    for case, job in zip(cases, jobs, strict=True):
+        status = steps.death(job)
+        assert re.search(f"loop .rounds. has changed .{case['change']}.,.* in the loop's state", status["last_error"])
+        assert (status["attempts"], "rounds" in steps.saved(job)) == (1, False)
+
+
+def test_a_round_may_change_its_own_variables_those_of_a_module_and_a_logger(steps):
+    steps.serve()
+    jobs = steps.enqueue_all([[op("collect", change="harmless", script=it)] for it in ([], [sleep("nap", 30)])])
+    assert [steps.result(job) for job in jobs] == [["collected"]] * 2
 
 
 def test_a_stopping_worker_hands_a_loop_over_between_rounds(steps):

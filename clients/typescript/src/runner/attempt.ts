@@ -19,6 +19,8 @@ export interface Work extends TaskInfo {
   /** Whether one of its jobs blocks or supersedes another with the same key. */
   hasExclusiveKeys?: boolean;
   middleware: readonly Middleware[];
+  /** The application's functions that `call` calls. */
+  functions: readonly object[];
   /** Calls the application's function. */
   call(attempt: Attempt): unknown;
 }

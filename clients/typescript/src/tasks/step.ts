@@ -55,6 +55,7 @@ export interface Step {
    * Calls `round` with a JSON state, and again with each state that it returns, until it returns `step.done(value)`.
    *
    * A round ends when the children that it has started have ended. Its steps are then dropped, and the next reuses their names.
+   * It must not change a variable of the run outside it, so collect results in the state.
    */
   loop<State, Result = never>(
     name: string,

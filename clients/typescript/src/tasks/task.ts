@@ -182,6 +182,7 @@ async function callDirectly(task: Definition, registry: Registry, host: DirectCa
   const step = new Steps(host);
   const job = { task: name, id: "", attempt: 1, isLastAttempt: false, input: payload, signal, step };
   host.job = job;
+  host.functions = [handler];
   // `Array.map` passes an index.
   if (isObject(provided)) provide(job, provided);
   const isLacking = registry.middleware.length > 0 && !isObject(provided);

@@ -48,8 +48,15 @@ function roundOf(scope, number, renames = true) {
   };
 }
 
+/** The keys of the steps whose error a branch has seen. Only records use them, so a round may add some, unlike to an array. */
+class Past {
+  constructor(keys = []) {
+    this.keys = [...keys];
+  }
+}
+
 function branchOf(scope) {
-  return { ...scope, past: [...scope.past] };
+  return { ...scope, past: new Past(scope.past.keys) };
 }
 
 class Interpreter {
@@ -101,7 +108,7 @@ class Interpreter {
 
   async recordedRun(key, name, scope, work, { writes, ...fields } = {}) {
     const action = async ({ db } = this) => {
-      this.record("call", { key, past: scope.past, ...fields });
+      this.record("call", { key, past: scope.past.keys, ...fields });
       try {
         await this.reach(`inside ${key}`);
         return await work(db);
@@ -151,7 +158,7 @@ class Interpreter {
   }
 
   catch(error, scope) {
-    if (error instanceof Declined) scope.past.push(error.key);
+    if (error instanceof Declined) scope.past.keys.push(error.key);
     return describe(error);
   }
 
@@ -236,7 +243,7 @@ class Interpreter {
 app.task("program", OPTIONS, async ({ case: given }, job) => {
   const interpreter = new Interpreter(given, job);
   interpreter.record("enter", { job: job.id });
-  const outputs = await interpreter.perform(given.program.body, { rounds: "", suffix: "", past: [] });
+  const outputs = await interpreter.perform(given.program.body, { rounds: "", suffix: "", past: new Past() });
   return { tag: given.tag, outputs };
 });
 

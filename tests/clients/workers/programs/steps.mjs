@@ -20,6 +20,7 @@ export const app = new App().use(async (job, next) => {
 
 const tasks = new Map();
 let tokens = 0;
+const moduleCache = [];
 
 class CodedError extends Error {
   name = "CodedError";
@@ -101,6 +102,36 @@ class Interpreter {
       record("round", { job: this.job, state });
       await this.perform(script);
       return state + 1 === rounds ? this.step.done(rounds) : state + 1;
+    });
+  }
+
+  /** A loop whose first round makes a `change` outside its state, and then performs the script. */
+  collect({ change, script, size = 0, in_step }) {
+    const [results, seen, groups] = [Array(size).fill(0), new Set(), { all: [] }];
+    const by_id = { ...results };
+    const cache = moduleCache;
+    const logger = { lines: 0, log: () => logger.lines++ };
+    let total = 0;
+
+    function makeChange() {
+      const own = [];
+      if (change === "results") results.push(1);
+      if (change === "total") total += 1;
+      if (change === "seen") seen.add(1);
+      if (change === "by_id") by_id[size] = 1;
+      if (change === "groups") groups.all.push(1);
+      if (change !== "harmless") return;
+      own.push(results.length, total);
+      cache.push(tokens++);
+      logger.log();
+    }
+
+    return this.step.loop("rounds", 0, async (state) => {
+      if (state === 0) {
+        await (in_step ? this.step.run("change", makeChange) : makeChange());
+        await this.perform(script);
+      }
+      return state === 1 ? this.step.done("collected") : state + 1;
     });
   }
 

@@ -6,9 +6,11 @@ tasks are `async`. Both kinds share the coroutines below, which never suspend in
 
 import asyncio
 import contextvars
+import functools
 import inspect
 import itertools
 import json
+import logging
 import os
 import signal
 import time
@@ -25,6 +27,7 @@ IS_ASYNC = bool(os.environ.get("ASYNC"))
 app = App()
 tasks = {}
 tokens = itertools.count()
+module_cache = []
 
 
 class CodedError(Exception):
@@ -124,6 +127,40 @@ class Interpreter:
             return step.done(rounds) if state + 1 == rounds else state + 1
 
         return call(step, "loop", name, function if IS_ASYNC else lambda state: complete(function(state)), 0)
+
+    def do_collect(self, change, script=(), size=0, in_step=False):
+        """A loop whose first round makes a `change` outside its state, and then performs the script."""
+        results, seen, by_id, groups = [0] * size, set(), dict.fromkeys(range(size), 0), {"all": []}
+        total, cache, logger = 0, module_cache, logging.getLogger("collect")
+
+        def make_change(given):
+            nonlocal total
+            own = []
+            match change:
+                case "results":
+                    results.append(1)
+                case "total":
+                    total += 1
+                case "seen":
+                    seen.add(1)
+                case "by_id":
+                    by_id[size] = 1
+                case "groups":
+                    groups["all"].append(1)
+                case "harmless":
+                    own.append(len(results))
+                    given.append(1)
+                    cache.append(1)
+                    logger.setLevel(len(cache))
+
+        async def function(given, state):
+            if state == 0:
+                await call(step, "run", "change", make_change, given) if in_step else make_change(given)
+                await self.perform(script)
+            return step.done("collected") if state == 1 else state + 1
+
+        blocking = functools.partial(lambda given, state: complete(function(given, state)), module_cache)
+        return call(step, "loop", "rounds", functools.partial(function, module_cache) if IS_ASYNC else blocking, 0)
 
     def do_save(self, name, value):
         return call(step, "save", name, value)

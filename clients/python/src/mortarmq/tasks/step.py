@@ -212,7 +212,7 @@ def loop(name: str, function: Callable[[State], State | Done[R]], state: State) 
     """Calls the function once per round with a JSON state. It returns the next state, or `done(value)` to end the loop.
 
     Each round may use the same names for its steps, and they are dropped at its end, so a loop can run for ever. A
-    round also waits for the children that it has started.
+    round also waits for the children that it has started. It must not change a variable of the run outside it.
     """
     return cast(R, complete(loops.loop(_blocking(name), function, state)).unwrap())
 

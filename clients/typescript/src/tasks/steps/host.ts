@@ -17,6 +17,8 @@ export interface Start {
 
 export interface Host extends Storage {
   readonly job: RunningJob;
+  /** The application's functions that the attempt calls. */
+  readonly functions: readonly object[];
   /** False before and after the task's function, as in middleware. */
   readonly isInFunction: boolean;
   /** Whether a sleep is over as soon as its job runs again. */

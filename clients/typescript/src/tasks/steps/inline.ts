@@ -16,6 +16,7 @@ import { NOTHING_SAVED, type Read } from "./saved/index.js";
 export class DirectCall implements Host {
   /** Set before the function is called. */
   job!: RunningJob;
+  functions: readonly object[] = [];
   isInFunction = true;
   readonly followUps = 0;
   readonly skipsDelays = true;

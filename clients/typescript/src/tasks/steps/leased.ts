@@ -51,6 +51,10 @@ export class LeasedJob implements Host {
     return this.#attempt.job;
   }
 
+  get functions(): readonly object[] {
+    return this.#attempt.task.functions;
+  }
+
   get followUps(): number {
     return this.#attempt.followUps?.size ?? 0;
   }

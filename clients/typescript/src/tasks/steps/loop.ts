@@ -1,6 +1,7 @@
 /** A loop whose rounds replace each other's steps, so that it can run for ever. */
 
 import { BATCH_MAX } from "../producer.js";
+import { Refusal } from "./refusal.js";
 import type { Scope } from "./saved/names.js";
 import { pendingFollowUps, type Run } from "./run.js";
 import { toJson } from "./saved/index.js";
@@ -40,10 +41,26 @@ export async function loop(
     return { value: { state } };
   });
 
+  const findChange = run.captures.snapshot(round);
+  function check(): Refusal | undefined {
+    const variable = findChange();
+    if (variable === undefined) return undefined;
+    const problem = `a round of the loop "${outer.prefix}${name}" has changed "${variable}", which a resume would lose`;
+    return run.fail(new Refusal(`${problem}; keep it in the loop's state`)) as Refusal;
+  }
+
   while ("state" in position) {
     const { state } = position;
     const scope = outer.open(name);
-    const result = await scope.run(() => round(state)).finally(() => run.turns.endRound(scope.prefix));
+    run.roundChecks.add(check);
+    const result = await scope
+      .run(() => round(state))
+      .finally(() => {
+        run.roundChecks.delete(check);
+        return run.turns.endRound(scope.prefix);
+      });
+    const refusal = check();
+    if (refusal) throw refusal;
     await waitForChildren(run, host, outer, scope);
 
     position = await run.endRound<Position>(name, scope, (fullName) => {

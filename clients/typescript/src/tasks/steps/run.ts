@@ -4,6 +4,7 @@ import { getEventListeners } from "node:events";
 import { setImmediate as nextTurn } from "node:timers/promises";
 
 import { RELEASE, type Settlement } from "../../dispatcher/protocol.js";
+import { Captures } from "./captures.js";
 import { enclosure, type RunningStep } from "./enclosure.js";
 import { restoreError, saveError } from "./saved/errors.js";
 import { currentBranch, Failures, type Unsaved } from "./failures.js";
@@ -36,6 +37,8 @@ export class Run {
   readonly reporter: Reporter;
   readonly turns = new Turns(this.#handlePauses.bind(this));
   readonly overtakes: Overtakes;
+  /** The checks of the loops that are in a round. Each makes the job dead if a resume would lose something. */
+  readonly roundChecks = new Set<() => unknown>();
   readonly #host: Host;
   /** Identifies this run's steps in `enclosure`. */
   readonly #owner: object;
@@ -44,6 +47,7 @@ export class Run {
   /** The number of steps that are doing their work. */
   #performing = 0;
   #longestMs = 0;
+  #captures: Captures | undefined;
   /** The last save of something that has decided the path. No step may act on what a later run might not see. */
   #deciding: Promise<void> | undefined;
   /** A refusal, or an error of the broker. It ends the attempt even if the function catches it. */
@@ -61,6 +65,10 @@ export class Run {
   /** That of the calling code. */
   get scope(): Scope {
     return this.#root.current;
+  }
+
+  get captures(): Captures {
+    return (this.#captures ??= Captures.of(this.#host.functions));
   }
 
   /** Whether a step would repeat if the run ended now. */
@@ -290,6 +298,8 @@ export class Run {
    */
   async finish(): Promise<Settlement | undefined> {
     await this.turns.close();
+    // The resume does not repeat a change in the function of a step.
+    if (this.#suspension) for (const check of this.roundChecks) check();
     this.reporter.close();
     const closing = this.saved.flush();
     // Without a suspension, nothing depends on what is pending.

@@ -60,7 +60,7 @@ export function deadLetterWork(client: Client, registry: Registry, task: Definit
     const job = Object.assign(new JobHandle(client, id), details);
     await callAll(registry.deadHandlersOf(task), job, attempt);
   }
-  return { ...deadLetterInfo(task), middleware: [], call };
+  return { ...deadLetterInfo(task), middleware: [], functions: registry.deadHandlersOf(task), call };
 }
 
 /** One handler that fails must not keep the others from running. `Reject` counts only if none needs a retry. */

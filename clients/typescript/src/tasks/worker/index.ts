@@ -252,7 +252,7 @@ function workOf({ middleware }: Registry, task: Definition): Work {
     const payload = message.json();
     return schema ? validate(name, schema, payload).then((input) => handler(input, job)) : handler(payload, job);
   }
-  return { ...infoOf(task), hasExclusiveKeys: hasExclusiveKeys(task.options), middleware, call };
+  return { ...infoOf(task), hasExclusiveKeys: hasExclusiveKeys(task.options), middleware, functions: [handler], call };
 }
 
 /** The names of a worker's tasks, without the dead letters that it reads. */

@@ -4,7 +4,7 @@ import inspect
 import os
 import threading
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import Future, InvalidStateError
 from contextlib import contextmanager, suppress
 from contextvars import Context, ContextVar, copy_context
@@ -74,6 +74,8 @@ class Routine(Protocol):
     group: str
     holds_key: bool
     """Whether no other job with the key of one of its jobs runs until that one has ended."""
+    functions: Sequence[object]
+    """The application's functions that it calls."""
 
     def call(self, execution: "Execution") -> object: ...
 

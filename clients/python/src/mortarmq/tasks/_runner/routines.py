@@ -33,6 +33,7 @@ class TaskRoutine:
     def __init__(self, task: Definition, middleware: Sequence[Middleware]) -> None:
         self.info = TaskInfo(task.name, task.timeout, task.is_async, task.announce_end is not None)
         self.holds_key = task.holds_key
+        self.functions: Sequence[object] = [task.function]
         self._task = task
         self._chain = Chain(self._invoke, middleware, task.provided)
 
@@ -59,9 +60,9 @@ class DeadRoutine:
     holds_key = False
 
     def __init__(self, task: Definition, registry: Registry, tracing: Sequence[Middleware]) -> None:
-        self.handlers = [
-            _DeadHandler(it, task, registry, tracing) for it in task.dead_handlers + registry.dead_handlers
-        ]
+        functions = task.dead_handlers + registry.dead_handlers
+        self.functions: Sequence[object] = functions
+        self.handlers = [_DeadHandler(it, task, registry, tracing) for it in functions]
         self.info = TaskInfo(DEAD_LETTERS + task.name, task.timeout, any(it.is_async for it in self.handlers))
         self._announces = task.announce_end is not None
         # A postponement repeats the first attempt.

@@ -40,7 +40,7 @@ class AttemptSteps(Steps):
     values: SavedValues
 
     def __init__(self, execution: Execution) -> None:
-        super().__init__(SavedValues(execution))
+        super().__init__(SavedValues(execution), execution.routine.functions)
         self._execution = execution
         self._client = execution.host.client
         self._pauses: set[OpenStep] = set()

@@ -17,6 +17,7 @@ from .._runner.execution import Suspension
 from .._status import PROGRESS, WAITING_FOR
 from ..job import Job
 from .branches import Origin
+from .captures import Captures
 from .errors import explicit_causes
 from .open_step import POLL_INTERVAL, AsyncStep, OpenStep, Round, inside_run
 from .order import Order
@@ -65,8 +66,9 @@ class Tentative:
 class Steps(ABC):
     """Any thread of the function may call the methods."""
 
-    def __init__(self, values: Values) -> None:
+    def __init__(self, values: Values, task_functions: Sequence[object]) -> None:
         self.values = values
+        self._task_functions = task_functions
         self.order = Order()
         self.open: set[OpenStep] = set()
         self.changes = 0
@@ -90,6 +92,10 @@ class Steps(ABC):
     def threads(self) -> ThreadPoolExecutor:
         # The jobs may fill the event loop's own executor.
         return ThreadPoolExecutor(_THREADS_MAX, "mortarmq")
+
+    @functools.cached_property
+    def captures(self) -> Captures:
+        return Captures(self._task_functions)
 
     @property
     def has_unsaved_work(self) -> bool:

@@ -32,8 +32,8 @@ _numbers = itertools.count(1)
 class InlineSteps(Steps):
     """Surrounds the call, as a context manager."""
 
-    def __init__(self, loop: asyncio.AbstractEventLoop | None = None) -> None:
-        super().__init__(Values())
+    def __init__(self, function: object, loop: asyncio.AbstractEventLoop | None = None) -> None:
+        super().__init__(Values(), [function])
         self.caller = current_execution.get()
         """The job that makes the call. Other jobs inherit this context if the function runs `drain`."""
         self._loop = loop
@@ -119,7 +119,7 @@ class _InlineJob(Job[Any]):
 def call_directly(function: Callable[..., Any], args: Sequence[object], kwargs: Payload, *, is_async: bool) -> Any:
     """Gives the call steps of its own, even inside a job."""
     if not is_async:
-        with InlineSteps() as steps:
+        with InlineSteps(function) as steps:
             try:
                 return function(*args, **kwargs)
             finally:
@@ -128,7 +128,7 @@ def call_directly(function: Callable[..., Any], args: Sequence[object], kwargs: 
     coroutine = function(*args, **kwargs)
 
     async def call() -> object:
-        with InlineSteps(asyncio.get_running_loop()) as steps:
+        with InlineSteps(function, asyncio.get_running_loop()) as steps:
             try:
                 return await coroutine
             finally:

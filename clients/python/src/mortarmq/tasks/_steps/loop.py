@@ -9,6 +9,8 @@ from typing import Any, Generic, TypeVar
 from ..._retry import encode_json
 from ...errors import Reject
 from .._codec import JSON
+from .._runner.execution import Suspension
+from .captures import Snapshot
 from .children import JOBS_MAX
 from .open_step import POLL_INTERVAL, Ending, OpenStep, Round, current_round
 from .run import call_function, encode_value
@@ -32,6 +34,7 @@ async def loop(step: OpenStep, function: Callable[[Any], Any], state: object) ->
         if (record := await step.find("loop", is_last=False)) is MISSING:
             record = _record_of(step, state)
 
+    snapshot = Snapshot(step.steps.captures, function)
     while "done" not in record:
         this_round = Round(step.steps, f"{step.prefix}${step.own_name}/", step.round)
         token = current_round.set(this_round)
@@ -39,11 +42,22 @@ async def loop(step: OpenStep, function: Callable[[Any], Any], state: object) ->
             result, error = await call_function(step, partial(function, record["state"]))
             if error is not None:
                 return Ending(error=error)
+            _check_unchanged(step, snapshot)
             await _wait_for_children(step, this_round)
+        except (Suspension, BaseExceptionGroup):
+            # The resume does not repeat a change in the function of a step.
+            _check_unchanged(step, snapshot)
+            raise
         finally:
             current_round.reset(token)
         record = await _end(step, this_round, result)
     return Ending(record["done"])
+
+
+def _check_unchanged(step: OpenStep, snapshot: Snapshot) -> None:
+    if name := snapshot.find_change():
+        problem = f"a round of the loop {step.name!r} has changed {name!r}, which a resume would lose"
+        raise step.steps.refuse(Reject(f"{problem}; keep it in the loop's state"))
 
 
 async def _wait_for_children(step: OpenStep, this_round: Round) -> None:

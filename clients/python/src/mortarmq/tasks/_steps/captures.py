@@ -1,0 +1,121 @@
+"""The variables of a run that a function captures. A resume creates them anew, and so loses their changes."""
+
+import inspect
+from collections import Counter, OrderedDict, defaultdict, deque
+from collections.abc import Iterable, Iterator
+from contextlib import suppress
+from functools import partial
+from types import CellType, FunctionType, MethodType
+from typing import Any, NamedTuple
+
+from .saved import MISSING
+
+_CONTAINERS = {list, tuple, set, dict, deque, bytearray, Counter, OrderedDict, defaultdict}
+"""Any other object may be a client or a logger, which changes itself."""
+_ITEMS_MAX = 100
+"""The number of items that are compared for one variable. Of further containers, only the sizes are."""
+
+
+class Variable(NamedTuple):
+    name: str
+    cell: CellType
+
+    @property
+    def value(self) -> Any:
+        try:
+            return self.cell.cell_contents
+        except ValueError:
+            return MISSING
+
+
+class Captures:
+    """Leaves out what outlasts the run: the variables of modules, and those that the task's own functions capture."""
+
+    def __init__(self, task_functions: Iterable[object]) -> None:
+        self._lasting: dict[int, object] = {}
+        """Cells and values, by `id`. Keeping them prevents the reuse of an id."""
+        self._modules: set[int] = set()
+        followed: set[int] = set()
+        for function in task_functions:
+            for variable in self._walk(function, followed, is_of_task=True):
+                self._lasting |= {id(variable.cell): variable.cell, id(variable.value): variable.value}
+
+    def variables_of(self, function: object) -> list[Variable]:
+        """Includes the arguments of a `partial`, and the variables of the local functions that it captures."""
+        return [it for it in self._walk(function, set(), is_of_task=False) if id(it.cell) not in self._lasting]
+
+    def contents_of(self, value: object) -> list[tuple[Any, int, list[object] | None]]:
+        """Each container of the run in a value, with its size, and its items while there are few."""
+        contents: list[tuple[Any, int, list[object] | None]] = []
+        values: list[Any] = [value]
+        for it in values:
+            if type(it) in _CONTAINERS and id(it) not in self._lasting:
+                items = _items_of(it) if len(values) + len(it) <= _ITEMS_MAX else None
+                contents.append((it, len(it), items))
+                values += items or ()
+        return contents
+
+    def _walk(self, function: object, followed: set[int], *, is_of_task: bool) -> Iterator[Variable]:
+        if id(function) in followed or (id(function) in self._lasting and not is_of_task):
+            return
+        followed.add(id(function))
+
+        variables: list[Variable] = []
+        if type(function) is MethodType:
+            yield from self._walk(function.__func__, followed, is_of_task=is_of_task)
+        elif type(function) is partial:
+            variables = _arguments_of(function)
+            yield from self._walk(function.func, followed, is_of_task=is_of_task)
+        elif type(function) is FunctionType:
+            self._add_module(function.__globals__)
+            # A decorator's wrapper of a module's function has the name of that function.
+            if "<locals>" in function.__qualname__ or is_of_task:
+                variables = list(map(Variable, function.__code__.co_freevars, function.__closure__ or ()))
+            # A function that a factory has made for a module captures that factory's variables.
+            for used in map(function.__globals__.get, function.__code__.co_names if is_of_task else ()):
+                if type(used) is FunctionType and used.__closure__:
+                    yield from self._walk(used, followed, is_of_task=True)
+
+        for variable in variables:
+            yield variable
+            yield from self._walk(variable.value, followed, is_of_task=is_of_task)
+
+    def _add_module(self, variables: dict[str, object]) -> None:
+        if id(variables) not in self._modules:
+            self._modules.add(id(variables))
+            self._lasting |= {id(it): it for it in list(variables.values())}
+
+
+class Snapshot:
+    """The variables that a function captures, as they are now. A comparison takes no longer if they are large."""
+
+    def __init__(self, captures: Captures, function: object) -> None:
+        self._variables = [(it, it.value, captures.contents_of(it.value)) for it in captures.variables_of(function)]
+
+    def find_change(self) -> str | None:
+        """The name of a variable that has another value, or other contents."""
+        for variable, value, contents in self._variables:
+            if not _is_same(variable.value, value):
+                return variable.name
+            for container, size, items in contents:
+                if len(container) != size or (items and not all(map(_is_same, _items_of(container), items))):
+                    return variable.name
+        return None
+
+
+def _arguments_of(call: "partial[Any]") -> list[Variable]:
+    names: tuple[str, ...] = ()
+    with suppress(AttributeError):
+        code = call.func.__code__
+        names = code.co_varnames[int(inspect.ismethod(call.func)) : code.co_argcount]
+    positional = {names[index] if index < len(names) else f"args[{index}]": it for index, it in enumerate(call.args)}
+    return [Variable(name, CellType(value)) for name, value in (positional | call.keywords).items()]
+
+
+def _items_of(container: Any) -> list[object]:
+    return [*container, *container.values()] if isinstance(container, dict) else list(container)
+
+
+def _is_same(first: object, second: object) -> bool:
+    """Python may create a new object for an equal number or text."""
+    return first is second or (type(first) is type(second) and type(first) in (int, float, str) and first == second)

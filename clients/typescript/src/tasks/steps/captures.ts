@@ -1,0 +1,208 @@
+/** The variables of a run that a function captures. A resume creates them anew, and so loses their changes. */
+
+import { types } from "node:util";
+
+import { scopesOf, type Closure } from "./closures.js";
+
+export interface Variable {
+  name: string;
+  value: unknown;
+  /** The source of the function that captures it, without comments and strings. */
+  code: string;
+  /** Returns its current value, which takes a call of the inspector. */
+  read(): unknown;
+}
+
+/** Leaves out what outlasts the run: the variables of modules, and those that the task's own functions capture. */
+export class Captures {
+  readonly #lastingScopes = new Set<string>();
+  readonly #lastingValues = new WeakSet<object>();
+  /** The task's functions and those that they use, each with its source. */
+  readonly #sources = new Map<unknown, string>();
+
+  /** Only the first run of a task searches the functions that it uses, which takes milliseconds. */
+  static of(taskFunctions: readonly object[]): Captures {
+    const [first = Captures] = taskFunctions;
+    const captures = byTask.get(first) ?? new Captures();
+    byTask.set(first, captures);
+    for (const it of taskFunctions) captures.#addTask(it);
+    return captures;
+  }
+
+  #addTask(root: unknown): void {
+    const functions = new Set([root]);
+    for (const it of functions) {
+      const scopes = scopesOf(it);
+      for (const scope of scopes) this.#addLasting(scope);
+      if (this.#sources.has(it)) continue;
+      this.#sources.set(it, sourceOf(it));
+
+      // A wrapper captures the task's code, and a function that a factory has made captures that factory's variables.
+      const words = new Set(codeOf(sourceOf(it)).match(WORD));
+      for (const value of scopes.flatMap(({ variables }) => valuesOf(variables, words))) {
+        for (const used of isPlain(value) ? valuesOf(value, words) : [value]) {
+          if (typeof used === "function" && functions.size < FUNCTIONS_MAX) functions.add(used);
+        }
+      }
+    }
+  }
+
+  /** Includes the variables of the local functions that it captures. */
+  variablesOf(root: unknown): Variable[] {
+    const found: Variable[] = [];
+    const functions = new Set([root]);
+    for (const it of functions) {
+      if (this.#lastingValues.has(it as object)) continue;
+      const code = codeOf(sourceOf(it));
+      const scopes = this.#scopesOfRun(it);
+
+      for (const name of namesIn(code)) {
+        const depth = scopes.findIndex(({ variables }) => name in variables);
+        if (depth < 0) continue;
+        const value = scopes[depth]?.variables[name];
+        found.push({ name, value, code, read: () => scopesOf(it)[depth]?.variables[name] });
+        if (typeof value === "function" && functions.size < FUNCTIONS_MAX) functions.add(value);
+      }
+    }
+    return found;
+  }
+
+  /** Returns a function that names a variable with another value or other contents. It takes no longer for large ones. */
+  snapshot(root: unknown): () => string | undefined {
+    const watches = this.variablesOf(root).map((variable) => {
+      const tests = this.#watchContents(variable.value);
+      if (mayAssign(variable)) tests.push(() => Object.is(variable.read(), variable.value));
+      return { name: variable.name, tests };
+    });
+    return () => watches.find(({ tests }) => !tests.every((isSame) => isSame()))?.name;
+  }
+
+  /** Returns a test for each container of the run in a value: of its items while there are few, or else of its size. */
+  #watchContents(value: unknown): (() => boolean)[] {
+    const tests = [];
+    const values = [value];
+    for (const it of values) {
+      if (this.#lastingValues.has(it as object) || !isContainer(it)) continue;
+      const size = sizeOf(it);
+      if (values.length + size <= ITEMS_MAX) {
+        const items = itemsOf(it);
+        values.push(...items);
+        tests.push(() => sizeOf(it) === size && itemsOf(it).every((item, index) => Object.is(item, items[index])));
+      } else {
+        // Only counting gives the size of a plain object, so a larger one is counted less often.
+        const interval = isCollection(it) ? 1 : Math.ceil(size / ITEMS_MAX);
+        let calls = 0;
+        tests.push(() => calls++ % interval > 0 || sizeOf(it) === size);
+      }
+    }
+    return tests;
+  }
+
+  /** Its innermost scopes, up to the first that outlasts the run. */
+  #scopesOfRun(it: unknown): Closure[] {
+    const scopes = scopesOf(it);
+    let end = scopes.findIndex((it) => /^(Module|Script)/.test(it.title) || this.#lastingScopes.has(idOf(it)));
+    if (end < 0) {
+      // A CommonJS module is an anonymous function, and the task's own function can be one too.
+      const source = sourceOf(it);
+      const isInTask = [...this.#sources.values()].some((outer) => outer.includes(source));
+      end = isInTask ? scopes.length : scopes.findLastIndex(({ title }) => NAMED.test(title)) + 1;
+    }
+    for (const scope of scopes.splice(end)) this.#addLasting(scope);
+    return scopes;
+  }
+
+  #addLasting(scope: Closure): void {
+    this.#lastingScopes.add(idOf(scope));
+    for (const value of Object.values(scope.variables)) {
+      if (Object(value) === value) this.#lastingValues.add(value as object);
+    }
+  }
+}
+
+const byTask = new WeakMap<object, Captures>();
+
+/** The inspector returns a copy of a scope, so only its names identify it. */
+function idOf({ title, variables }: Closure): string {
+  return [title, ...Object.keys(variables)].join();
+}
+
+function sourceOf(it: unknown): string {
+  return Function.prototype.toString.call(it);
+}
+
+/** Removes comments and strings, except the expressions in a template. */
+function codeOf(source: string): string {
+  return source.replace(COMMENT_OR_STRING, (text) =>
+    text.startsWith("`")
+      ? ` ${
+          text
+            .match(/(?<=\$)\{[^}]*/g)
+            ?.join(";")
+            .replaceAll("{", "(") ?? ""
+        } `
+      : " ",
+  );
+}
+
+/** A scope also has the variables that only other functions use. This omits the names of properties. */
+function namesIn(code: string): Set<string> {
+  const withoutProperties = code.replace(/(?<!\.)\.\s*[\p{IDC}$]+|(?<=[{,]\s*)[\p{IDC}$]+\s*:/gu, " ");
+  return new Set(withoutProperties.match(WORD));
+}
+
+/** Spares most loops a call of the inspector in each round. */
+function mayAssign({ name, code }: Variable): boolean {
+  const word = wordOf(name);
+  const assignment = String.raw`${word}\s*([-+*/%&|^?]*|<<|>>>?|[\w\s,.:]*[\]}][\s\]}]*)=(?![=>])`;
+  return new RegExp(String.raw`${assignment}|${word}\s*(\+\+|--|of\b|in\b)|(\+\+|--)\s*${word}`).test(code);
+}
+
+function wordOf(name: string): string {
+  return String.raw`(?<![\w$])${name.replaceAll("$", "\\$&")}(?![\w$])`;
+}
+
+type Collection = unknown[] | Map<unknown, unknown> | Set<unknown>;
+
+function isCollection(value: unknown): value is Collection {
+  return Array.isArray(value) || types.isMap(value) || types.isSet(value);
+}
+
+function isPlain(value: unknown): value is object {
+  if (typeof value !== "object" || value === null) return false;
+  if (types.isProxy(value) || types.isModuleNamespaceObject(value)) return false;
+  // A test runner can have an `Object` of its own.
+  const prototype: unknown = Object.getPrototypeOf(value);
+  return prototype === null || Object.getPrototypeOf(prototype) === null;
+}
+
+/** An instance of another class, or an object with methods, may be a client or a logger, which changes itself. */
+function isContainer(value: unknown): value is object {
+  return isCollection(value) || (isPlain(value) && !itemsOf(value).some((it) => typeof it === "function"));
+}
+
+function sizeOf(container: object): number {
+  if (!isCollection(container)) return Object.keys(container).length;
+  return Array.isArray(container) ? container.length : container.size;
+}
+
+function itemsOf(container: object): unknown[] {
+  if (Array.isArray(container)) return Array.from(container);
+  if (isCollection(container)) return [...container.keys(), ...container.values()];
+  const keys = Object.keys(container);
+  return [...keys, ...valuesOf(container, keys)];
+}
+
+/** Calls no getter. */
+function valuesOf(owner: object, keys: Iterable<string>): unknown[] {
+  return Array.from(keys, (key): unknown => Object.getOwnPropertyDescriptor(owner, key)?.value);
+}
+
+const WORD = /[\p{IDS}$_][\p{IDC}$]*/gu;
+const COMMENT_OR_STRING = /\/\/.*|\/\*[^]*?\*\/|"(\\.|[^"\\\n])*"|'(\\.|[^'\\\n])*'|`(\\[^]|[^`\\])*`/g;
+/** Matches the title of a scope in a function that has a name. */
+const NAMED = /\((?!anonymous\))/;
+/** The number of items that are compared for one variable. Of further containers, only the sizes are. */
+const ITEMS_MAX = 100;
+/** The number of functions that one search follows, each with a call of the inspector. */
+const FUNCTIONS_MAX = 64;
