@@ -66,6 +66,35 @@ def test_a_round_may_change_its_own_variables_those_of_a_module_and_a_logger(ste
     assert [steps.result(job) for job in jobs] == [["collected"]] * 2
 
 
+def test_a_step_that_was_saved_for_another_cursor_is_refused(steps, style):
+    steps.serve()
+    cases = [{}, {"passes": True}, {"fails": True}]
+    # Python passes a member as an argument, and TypeScript can only capture its object.
+    cases += [{"in_object": True}] if style == "typescript" else []
+    for job in steps.enqueue_all([[op("pages", name="fetch", **case)] for case in cases]):
+        status = steps.death(job)
+        assert re.search("step .fetch. .* cursor .page.* in its name, or move .* before `load`", status["last_error"])
+        assert (status["attempts"], steps.saved(job)["page"]) == (1, 1)
+
+
+def test_a_step_may_ignore_a_cursor_have_it_in_its_name_or_move_it(steps):
+    steps.serve()
+    named = steps.enqueue(op("pages", name="fetch-{page}"))
+    moving = steps.enqueue(op("checkpoint"), sleep("nap", 30), run("plain", value=1))
+
+    assert (steps.result(named), steps.steps_run(named)) == ([3], ["page 0", "page 1", "page 2"])
+    assert steps.result(moving) == [0, None, 1]
+
+
+def test_only_a_step_between_the_load_and_the_save_of_a_cursor_saves_its_inputs(steps):
+    steps.serve()
+    cursor = [op("load", name="page"), run("between", value=2), op("save", name="page", value=0)]
+    job = steps.enqueue(run("before", value=1), *cursor, op("load", name="page"), run("after", value=3))
+    steps.result(job)
+    saved = steps.saved(job)
+    assert (saved["before"], "digests" in saved["between"], saved["after"]) == (1, True, 3)
+
+
 def test_a_stopping_worker_hands_a_loop_over_between_rounds(steps):
     worker = steps.serve()
     job = steps.enqueue(loop("rounds", 50, run("a", op("work", ms=50)), run("b")))

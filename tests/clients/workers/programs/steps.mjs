@@ -135,6 +135,36 @@ class Interpreter {
     });
   }
 
+  /** A loop with a cursor, in which each page has a run of its own. `name` may have `{page}`. */
+  async pages({ name, passes, in_object, fails }) {
+    let page = (await this.step.load("page")) ?? 0;
+    const user = "ada";
+    // Neither function uses the cursor, although both have its name.
+    await this.step.run("login", () => ({ page: `the page of ${user}` }).page);
+    await this.step.run("browse", () => [user].map((page) => page));
+
+    const fetch = (number) => {
+      if (fails) throw new CodedError(number);
+      record("step", { job: this.job, name: `page ${number}` });
+    };
+    const fetchCurrent = () => fetch(`${page}`);
+    while (page < 3) {
+      const state = { page };
+      let action = passes ? () => fetch(page) : () => fetchCurrent();
+      if (in_object) action = () => fetch(state.page);
+      await this.step.run(name.replace("{page}", page), action).catch(() => {});
+      await this.step.save("page", ++page);
+      await this.step.sleep(`nap-${page}`, 30);
+    }
+    return page;
+  }
+
+  /** A step that moves the cursor on which it depends. */
+  async checkpoint() {
+    const offset = (await this.step.load("offset")) ?? 0;
+    return this.step.run("copy", () => this.step.save("offset", offset + 1).then(() => offset));
+  }
+
   save({ name, value }) {
     return this.step.save(name, value);
   }

@@ -15,6 +15,7 @@ import os
 import signal
 import time
 from concurrent.futures import FIRST_COMPLETED, ThreadPoolExecutor, wait
+from contextlib import suppress
 from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any
@@ -161,6 +162,35 @@ class Interpreter:
 
         blocking = functools.partial(lambda given, state: complete(function(given, state)), module_cache)
         return call(step, "loop", "rounds", functools.partial(function, module_cache) if IS_ASYNC else blocking, 0)
+
+    async def do_pages(self, name, passes=False, fails=False):
+        """A loop with a cursor, in which each page has a run of its own. `name` may have `{page}`."""
+        page, user = await call(step, "load", "page") or 0, "ada"
+        await call(step, "run", "login", lambda: user)
+
+        def fetch(number):
+            if fails:
+                raise CodedError(number)
+            record("step", job=self.job, name=f"page {number}")
+
+        while page < 3:
+            arguments = (fetch, page) if passes else (lambda: fetch(page),)  # noqa: B023
+            with suppress(CodedError):
+                await call(step, "run", name.format(page=page), *arguments)
+            page += 1
+            await call(step, "save", "page", page)
+            await call(step, "sleep", f"nap-{page}", 0.03)
+        return page
+
+    async def do_checkpoint(self):
+        """A step that moves the cursor on which it depends."""
+        offset = await call(step, "load", "offset") or 0
+
+        async def copy():
+            await call(step, "save", "offset", offset + 1)
+            return offset
+
+        return await call(step, "run", "copy", copy if IS_ASYNC else lambda: complete(copy()))
 
     def do_save(self, name, value):
         return call(step, "save", name, value)

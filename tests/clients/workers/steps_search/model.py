@@ -3,7 +3,7 @@
 from dataclasses import dataclass, replace
 from typing import Any
 
-NAME_TWICE = "uses the name .* twice"
+NAME_TWICE = "uses the name .* twice|was saved for other values of the cursor"
 OTHER_INPUTS = "saved for other inputs"
 PENDING_FOLLOW_UPS = "while follow-ups are pending"
 IN_TRANSACTION = "inside a transaction"

@@ -307,6 +307,7 @@ async def _save(step: OpenStep, value: object) -> None:
         step.steps.check_no_follow_ups(step.name)
         await step.find("value")
         step.steps.values.catch_up()
+        step.steps.cursors.unsaved.pop(step.name, None)
         step.steps.put(step.name, {"$step": "value", "value": runs.encode_value(step.name, JSON, value)})
         await step.offload(step.steps.values.flush)
         if not step.outer:
@@ -320,6 +321,8 @@ async def _load(step: OpenStep, default: object) -> Any:
     except Reject as refusal:
         raise step.steps.refuse(refusal) from None
     step.steps.values.reach(step.name, is_replayed=False)
+    if not step.outer:
+        step.steps.cursors.load(step.name, saved)
     return default if saved is MISSING else saved["value"]
 
 

@@ -13,7 +13,7 @@ import type { Host } from "./host.js";
 import { Done, loop } from "./loop.js";
 import { findOutcomes, isPermanent, restore, setOutcomes, type Outcome } from "./saved/outcomes.js";
 import { Refusal } from "./refusal.js";
-import { Run, type Ending } from "./run.js";
+import { Run, type Ending, type Perform, type Result } from "./run.js";
 import { toJson, type Forms, type SavedValues } from "./saved/index.js";
 import { hiddenName } from "./saved/names.js";
 import type { Order } from "./turns.js";
@@ -38,18 +38,21 @@ export class Steps implements Step {
     checkNames(options, ["use"]);
     if (!["function", "undefined"].includes(typeof options.use)) throw new TypeError("use must be a middleware");
 
-    return await this.#run.step<"value", T>(name, "value", async (turn, saved) => {
+    const digests = this.#run.digestsOf(action);
+    const call = async (fullName: string): Promise<Result> => {
+      this.#host.beginStep?.(this.#run.hasUnsavedWork);
+      const value = await this.#call(fullName, action as () => unknown, options.use);
+      return { form: { $step: "value", value }, value, isAdvance: true };
+    };
+    const perform: Perform<"value"> = async (turn, saved) => {
       if (saved) return this.#run.replay(turn, saved, saved.value);
 
       this.#run.overtakes.watch(turn, (order) => {
         this.#saved.setForm(turn.name, { $step: "open", order });
       });
-      return this.#run.perform(turn, async () => {
-        this.#host.beginStep?.(this.#run.hasUnsavedWork);
-        const value = await this.#call(turn.name, action as () => unknown, options.use);
-        return { form: { $step: "value", value }, value, isAdvance: true };
-      });
-    });
+      return this.#run.perform(turn, () => call(turn.name), digests);
+    };
+    return await this.#run.step<"value", T>(name, "value", perform, digests);
   }
 
   sleep(name: string, delayMs: number): Promise<void> {

@@ -4,7 +4,7 @@ import { types } from "node:util";
 
 import { scopesOf, type Closure } from "./closures.js";
 
-export interface Variable {
+interface Variable {
   name: string;
   value: unknown;
   /** The source of the function that captures it, without comments and strings. */
@@ -48,7 +48,7 @@ export class Captures {
   }
 
   /** Includes the variables of the local functions that it captures. */
-  variablesOf(root: unknown): Variable[] {
+  #variablesOf(root: unknown): Variable[] {
     const found: Variable[] = [];
     const functions = new Set([root]);
     for (const it of functions) {
@@ -67,9 +67,21 @@ export class Captures {
     return found;
   }
 
+  /** Its variables by name. Of a plain object, these are the members that it reads, such as `state.page`. */
+  inputsOf(root: unknown): [name: string, value: unknown][] {
+    return this.#variablesOf(root).flatMap((variable): [string, unknown][] => {
+      const { name, value, code } = variable;
+      if (mayBeShadowed(variable) || this.#lastingValues.has(value as object)) return [];
+      if (!isPlain(value)) return [[name, value]];
+
+      const keys = code.match(new RegExp(String.raw`(?<=${wordOf(name)}\??\.)[\w$]+`, "g")) ?? [];
+      return valuesOf(value, keys).map((member, index) => [`${name}.${keys[index]}`, member]);
+    });
+  }
+
   /** Returns a function that names a variable with another value or other contents. It takes no longer for large ones. */
   snapshot(root: unknown): () => string | undefined {
-    const watches = this.variablesOf(root).map((variable) => {
+    const watches = this.#variablesOf(root).map((variable) => {
       const tests = this.#watchContents(variable.value);
       if (mayAssign(variable)) tests.push(() => Object.is(variable.read(), variable.value));
       return { name: variable.name, tests };
@@ -156,6 +168,14 @@ function mayAssign({ name, code }: Variable): boolean {
   const word = wordOf(name);
   const assignment = String.raw`${word}\s*([-+*/%&|^?]*|<<|>>>?|[\w\s,.:]*[\]}][\s\]}]*)=(?![=>])`;
   return new RegExp(String.raw`${assignment}|${word}\s*(\+\+|--|of\b|in\b)|(\+\+|--)\s*${word}`).test(code);
+}
+
+/** Whether the function seems to have a variable or parameter of its own with that name. */
+function mayBeShadowed({ name, code }: Variable): boolean {
+  const word = wordOf(name);
+  const declaration = String.raw`\b(const|let|var)\b\s*([[{][\w\s,.:[{]*)?${word}`;
+  const parameter = String.raw`${word}(\s*|[\w\s,.:\]}]*\)\s*)=>|(?<![.\w])(function|catch)\b[\w\s*]*\([^)]*${word}`;
+  return new RegExp(`${declaration}|${parameter}`).test(code);
 }
 
 function wordOf(name: string): string {

@@ -5,6 +5,7 @@ import { setImmediate as nextTurn } from "node:timers/promises";
 
 import { RELEASE, type Settlement } from "../../dispatcher/protocol.js";
 import { Captures } from "./captures.js";
+import { checkReplay, Cursors } from "./cursors.js";
 import { enclosure, type RunningStep } from "./enclosure.js";
 import { restoreError, saveError } from "./saved/errors.js";
 import { currentBranch, Failures, type Unsaved } from "./failures.js";
@@ -14,7 +15,7 @@ import { Reporter } from "./progress.js";
 import { watchForRace } from "./races.js";
 import { Refusal } from "./refusal.js";
 import { hiddenName, Scope } from "./saved/names.js";
-import { SavedValues, type Form, type Forms, type SaveOptions } from "./saved/index.js";
+import { SavedValues, type Digests, type Form, type Forms, type SaveOptions } from "./saved/index.js";
 import { hasTransaction } from "./transactions.js";
 import { Turns, type Pause, type Turn } from "./turns.js";
 
@@ -22,7 +23,7 @@ import { Turns, type Pause, type Turn } from "./turns.js";
 export type Ending = ({ value: unknown } | { error: unknown }) & { unsaved?: Unsaved };
 
 /** The new value of a step, and the form in which it is saved. */
-interface Result extends SaveOptions {
+export interface Result extends SaveOptions {
   form: Form;
   value: unknown;
   /** Set if only its order may be left to save. */
@@ -30,7 +31,7 @@ interface Result extends SaveOptions {
 }
 
 type StepKind = Exclude<keyof Forms, "error" | "open">;
-type Perform<Kind extends StepKind> = (turn: Turn, saved: Forms[Kind] | undefined) => Promise<Ending>;
+export type Perform<Kind extends StepKind> = (turn: Turn, saved: Forms[Kind] | undefined) => Promise<Ending>;
 
 export class Run {
   readonly saved: SavedValues;
@@ -43,6 +44,7 @@ export class Run {
   /** Identifies this run's steps in `enclosure`. */
   readonly #owner: object;
   readonly #failures = new Failures();
+  readonly #cursors = new Cursors();
   readonly #root = new Scope();
   /** The number of steps that are doing their work. */
   #performing = 0;
@@ -75,9 +77,15 @@ export class Run {
   readonly hasUnsavedWork = (): boolean => this.turns.hasOpenSteps || this.#failures.hasUnsavedError;
 
   /** Calls `perform` with the step's saved form, if it has one. That ends the turn through another method here. */
-  step<Kind extends StepKind, T>(name: string, kind: Kind, perform: Perform<Kind>): Promise<T> {
+  step<Kind extends StepKind, T>(name: string, kind: Kind, perform: Perform<Kind>, digests?: Digests): Promise<T> {
     const { scope } = this;
-    return this.#mayCall(name, scope) ? this.#step(() => this.#claim(name, "step"), scope, kind, perform) : forever();
+    if (!this.#mayCall(name, scope)) return forever();
+    return this.#step(() => this.#claim(name, "step"), scope, kind, perform, digests);
+  }
+
+  /** Identifies the inputs of a step's function, if that is called between the `load` and the `save` of a cursor. */
+  digestsOf(action: unknown): Digests | undefined {
+    return this.#cursors.unsaved.size > 0 ? this.#cursors.digestsOf(this.captures.inputsOf(action)) : undefined;
   }
 
   /** Returns the promise of a sleep or wait that has just been called. */
@@ -99,6 +107,7 @@ export class Run {
     const { scope } = this;
     if (!this.#mayCall(loop, scope)) return forever();
     this.#failures.forget(round.prefix);
+    this.#cursors.forget(round.prefix);
 
     const name = scope.prefix + loop;
     const position = await this.#step<"loop", T>(
@@ -123,6 +132,7 @@ export class Run {
     scope: Scope,
     kind: Kind,
     perform: Perform<Kind>,
+    digests?: Digests,
   ): Promise<T> {
     let turn, ending;
     try {
@@ -133,6 +143,7 @@ export class Run {
       const saved = this.saved.find<keyof Forms>(name, kind, "error", "open");
       if (saved?.$step === "open") turn.saved = await this.overtakes.resolve(saved.order);
       const found = saved?.$step === "open" ? undefined : saved;
+      if (digests && found?.digests) checkReplay(name, found.digests, digests);
       if (kind === "wait") await this.#reachWait(name, found !== undefined);
       else if (found) this.reporter.skip(name);
       // The first round of a loop can have saved steps.
@@ -162,7 +173,7 @@ export class Run {
    *
    * @param work Returns a settlement if the job must be suspended first.
    */
-  async perform(turn: Turn, work: () => Promise<Result | Settlement>): Promise<Ending> {
+  async perform(turn: Turn, work: () => Promise<Result | Settlement>, digests?: Digests): Promise<Ending> {
     if (this.#host.isOutOfTime(this.#longestMs)) this.#suspend(RELEASE);
     if (this.#suspension) return this.#abandon(turn);
     this.turns.start(turn, turn.saved);
@@ -175,7 +186,8 @@ export class Run {
     } catch (error) {
       this.#host.throwIfStopped();
       if (error instanceof Refusal) throw error;
-      return { error, unsaved: await this.defer(turn, errorForm(turn.name, error), [error]) };
+      const form = errorForm(turn.name, error, (it) => this.#cursors.addTo(it, digests));
+      return { error, unsaved: await this.defer(turn, form, [error]) };
     } finally {
       this.#performing--;
     }
@@ -187,7 +199,7 @@ export class Run {
 
     // The step's function may have begun a transaction on a provided connection.
     this.#checkNoTransaction(turn.name, undefined);
-    return this.complete(turn, result);
+    return this.complete(turn, { ...result, form: this.#cursors.addTo(result.form, digests) });
   }
 
   /** Saves a new value, and then lets the function have it. */
@@ -255,6 +267,7 @@ export class Run {
 
       this.saved.find(name, "value");
       this.reporter.release();
+      this.#cursors.unsaved.delete(name);
       this.saved.setForm(name, { $step: "value", value });
       await this.saved.flush();
       return true;
@@ -274,6 +287,7 @@ export class Run {
       await this.saved.fetch(name);
       const saved = this.saved.find(name, "value");
       if (saved) this.reporter.skip(name);
+      if (!this.#runningStep()) this.#cursors.load(name, saved?.value);
       return saved?.value;
     });
   }
@@ -436,10 +450,10 @@ export class Run {
 }
 
 /** The function may change an error that it gets, so its form is taken now. */
-function errorForm(name: string, error: unknown): () => Form {
+function errorForm(name: string, error: unknown, extend: (form: Form) => Form): () => Form {
   try {
-    const saved = saveError(error);
-    return () => ({ $step: "error", ...saved });
+    const form = extend({ $step: "error", ...saveError(error) });
+    return () => form;
   } catch (problem) {
     return () => {
       throw unrestorable(name, (problem as Error).message);

@@ -18,6 +18,7 @@ from .._status import PROGRESS, WAITING_FOR
 from ..job import Job
 from .branches import Origin
 from .captures import Captures
+from .cursors import Cursors
 from .errors import explicit_causes
 from .open_step import POLL_INTERVAL, AsyncStep, OpenStep, Round, inside_run
 from .order import Order
@@ -70,6 +71,7 @@ class Steps(ABC):
         self.values = values
         self._task_functions = task_functions
         self.order = Order()
+        self.cursors = Cursors()
         self.open: set[OpenStep] = set()
         self.changes = 0
         """How often a step has begun or ended."""
@@ -141,6 +143,7 @@ class Steps(ABC):
         with self._lock:
             self._unsaved = [it for it in self._unsaved if not it.name.startswith(ended.prefix)]
             self.saved_errors = {key: it for key, it in self.saved_errors.items() if not it[0].startswith(ended.prefix)}
+            self.cursors.forget(ended.prefix)
             for name in ended.names:
                 self._names.pop(name, None)
                 self.order.forget(name)

@@ -18,6 +18,7 @@ from .._runner.execution import current_execution
 from ..middleware import Middleware, RunningJob, provided_parameters
 from .base import Tentative
 from .cancels import saving_cancel, wait_for_cancel
+from .cursors import Digests, check_replay
 from .errors import cannot_restore, encode_error, restore_error
 from .open_step import AsyncStep, Ending, OpenStep, inside_run
 from .saved import MISSING
@@ -26,13 +27,19 @@ from .transactions import Watch, check_no_transaction
 
 async def run(step: OpenStep, call: "functools.partial[Any]", converter: Converter) -> Ending:
     provided = _provided_to(call)
+    cursors = step.steps.cursors
+    digests = cursors.digests_of(step.steps.captures.variables_of(call)) if cursors.unsaved else None
     async with step:
-        if (saved := await step.find("run")) is MISSING:
+        saved = await step.find("run")
+        if digests and saved is not MISSING and "digests" in saved:
+            check_replay(step.name, saved["digests"], digests)
+
+        if saved is MISSING:
             await step.steps.release_if_stopping(step)
             with saving_cancel(step):
-                value, error = await _call_and_save(step, call, provided, converter)
+                value, error = await _call_and_save(step, call, provided, converter, digests)
             if error is not None:
-                return await fail(step, error)
+                return await fail(step, error, digests)
         elif saved["$step"] == "canceled":
             await wait_for_cancel(step, saved["ms"])
         elif saved["$step"] == "error":
@@ -48,12 +55,12 @@ async def run(step: OpenStep, call: "functools.partial[Any]", converter: Convert
             raise Reject(f"the saved value of {step.name!r} does not fit its annotation: {problem}; {remedy}") from None
 
 
-async def fail(step: OpenStep, error: Exception) -> Ending:
+async def fail(step: OpenStep, error: Exception, digests: Digests | None = None) -> Ending:
     """Keeps the error until the function goes past it."""
     steps = step.steps
     steps.check_lease()
     # A handler may change the error.
-    record = {"$step": "error", **encode_error(error)}
+    record = steps.cursors.add_to({"$step": "error", **encode_error(error)}, digests)
 
     await steps.order.place(step, None, has_failed=True)
     await steps.order.take_turn(step)
@@ -110,7 +117,11 @@ def encode_value(name: str, converter: Converter, value: object) -> object:
 
 
 async def _call_and_save(
-    step: OpenStep, call: Callable[..., Any], provided: Mapping[str, Middleware], converter: Converter
+    step: OpenStep,
+    call: Callable[..., Any],
+    provided: Mapping[str, Middleware],
+    converter: Converter,
+    digests: Digests | None,
 ) -> Ending:
     await step.steps.confirm_lease(step)
     steps, started_at = step.steps, time.monotonic()
@@ -132,11 +143,12 @@ async def _call_and_save(
     # Many connections begin their transaction only at the first statement.
     check_no_transaction(step.name)
 
+    record = steps.cursors.add_to({"$step": "value", "value": value}, digests)
     try:
-        await steps.order.place(step, {"$step": "value", "value": value})
+        await steps.order.place(step, record)
     except asyncio.CancelledError:
         # The work is done, so a retry must not repeat it.
-        steps.order.put_now(step, {"$step": "value", "value": value})
+        steps.order.put_now(step, record)
         steps.values.flushes_at_close = True
         raise
     await step.offload(steps.values.flush)

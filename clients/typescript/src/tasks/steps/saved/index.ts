@@ -121,7 +121,7 @@ export class SavedValues {
     if (order && !hasRoom) this.set(hiddenName(name, "order"), order);
     if (isStarted) return;
 
-    const isPlain = form.$step === "value" && !isTagged(form.value);
+    const isPlain = form.$step === "value" && !form.digests && !isTagged(form.value);
     this.set(name, hasRoom ? form : isPlain ? form.value : unordered, options);
   }
 
@@ -253,7 +253,15 @@ interface Fields {
   open: object;
 }
 
+/** What a step was called with, by name. A deploy can add or remove names, so only those of both runs count. */
+export interface Digests {
+  cursors: Record<string, string>;
+  inputs: Record<string, string>;
+}
+
 interface Common {
+  /** Set for a `run` step between the `load` and the `save` of a cursor. */
+  digests?: Digests;
   order?: Order;
   /** Set if only the steps of other branches have begun since the function got the step's error. */
   tentative?: true;

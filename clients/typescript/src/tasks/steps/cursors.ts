@@ -1,0 +1,70 @@
+/**
+ * Notices a step that is replayed for another position of a cursor, as in a loop that gives each page the same name.
+ *
+ * No run of such a loop uses the name twice if each page ends in a sleep. A step that merely follows `load` is replayed
+ * in the same way, so a refusal also needs an input that differs.
+ */
+
+import { types } from "node:util";
+
+import { VALUE_MAX } from "../json.js";
+import { canonical } from "../key.js";
+import { Refusal } from "./refusal.js";
+import type { Digests, Form } from "./saved/index.js";
+import { sha256 } from "./saved/names.js";
+
+export class Cursors {
+  /** The digest of each cursor that this run has loaded, and has not saved since. */
+  readonly unsaved = new Map<string, string>();
+  readonly #loaded = new Set<string>();
+
+  load(name: string, value: unknown): void {
+    if (this.#loaded.has(name)) return;
+    this.#loaded.add(name);
+    this.unsaved.set(name, digest(canonical(value ?? null)));
+  }
+
+  forget(prefix: string): void {
+    for (const name of this.#loaded) {
+      if (!name.startsWith(prefix)) continue;
+      this.#loaded.delete(name);
+      this.unsaved.delete(name);
+    }
+  }
+
+  digestsOf(variables: readonly [name: string, value: unknown][]): Digests {
+    const inputs = variables
+      .filter(([, value]) => Object(value) !== value || types.isDate(value))
+      .map(([name, value]) => [name, digest(String(types.isDate(value) ? value.getTime() : value))] as const);
+    return { cursors: Object.fromEntries([...this.unsaved].slice(-CURSORS_MAX)), inputs: Object.fromEntries(inputs) };
+  }
+
+  /** Follows the step's function, which may have moved a cursor itself to mark its own progress. */
+  addTo(form: Form, digests: Digests | undefined): Form {
+    if (!digests || Object.keys(digests.inputs).length === 0) return form;
+    const cursors = Object.entries(digests.cursors).filter(([name]) => this.unsaved.has(name));
+    const extended = { ...form, digests: { ...digests, cursors: Object.fromEntries(cursors) } };
+    return cursors.length > 0 && Buffer.byteLength(JSON.stringify(extended)) <= VALUE_MAX ? extended : form;
+  }
+}
+
+export function checkReplay(name: string, saved: Digests, current: Digests): void {
+  const cursor = findDifference(saved.cursors, current.cursors);
+  const variable = findDifference(saved.inputs, current.inputs);
+  if (cursor === undefined || variable === undefined) return;
+
+  const problem = `the step "${name}" was saved for other values of the cursor "${cursor}" and of its input "${variable}"`;
+  throw new Refusal(`${problem}; put the cursor in its name, or move the step before \`load\``);
+}
+
+function findDifference(saved: Record<string, string>, current: Record<string, string>): string | undefined {
+  return Object.keys(saved).find((name) => Object.hasOwn(current, name) && current[name] !== saved[name]);
+}
+
+/** It is short, so that it cannot identify an input that is a secret. */
+function digest(text: string): string {
+  return sha256(text).slice(0, 6);
+}
+
+/** A step saves the digests of only the latest cursors. */
+const CURSORS_MAX = 4;
