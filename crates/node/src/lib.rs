@@ -56,7 +56,7 @@ pub use api::catch_up::{CatchUpDone, CatchUpWork};
 pub use api::config::{NODES_MAX, NodeConfig, Now, OVERLAP_BYTES, Peer, PeersError, TICK_MS};
 pub use api::copies::{Copied, CopyWork};
 pub use api::error::NodeError;
-pub use api::output::{Output, ReadJob, ReadResult, SegmentWork, UnfinishedCall};
+pub use api::output::{Output, ReadJob, ReadResult, SegmentWork, Spares, UnfinishedCall};
 pub use api::peer_frame::{PeerFrame, PeerFrameError};
 pub use api::reply::{CreditGranted, QueryReply, Reply, Response};
 pub use api::views;

@@ -60,8 +60,8 @@ pub enum Output {
         log_index: u64,
         /// Bytes of journal to retain anyway.
         keep_bytes: u64,
-        /// Whether to delete spare files too. One is kept, so that the next journal file needs no free space.
-        frees_spares: bool,
+        /// What becomes of the spare files.
+        spares: Spares,
     },
     /// The membership changed, or is reported for the first time. New journal files record it, and messages from an earlier
     /// incarnation of a node are ignored from now on.
@@ -392,4 +392,15 @@ pub enum ReadResult {
     Done,
     /// The bytes are corrupt or could not be read. They are never served (P11).
     Failed(String),
+}
+
+/// What a release of the journal does with the files that wait for reuse.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Spares {
+    /// They stay.
+    Keep,
+    /// All but one are deleted, so that the next journal file needs no free space.
+    Free,
+    /// All are deleted, and no file that exists now becomes one, because they hold the messages of a deleted topic.
+    Erase,
 }

@@ -7,6 +7,7 @@ use bytes::Bytes;
 use mortarmq_storage::{IdentityError, Journal, JournalBatch, JournalError, Released};
 
 use super::disk_space::{DiskSpace, WriteKind};
+use crate::api::output::Spares;
 
 /// The journal, with the disk space that it may use.
 pub struct JournalBatchWriter {
@@ -99,13 +100,21 @@ impl JournalBatchWriter {
         }
     }
 
-    /// Releases the files that a checkpoint covers. With `frees_spares`, also deletes all spare files but one.
+    /// Releases the files that a checkpoint covers.
     ///
     /// # Errors
     /// A disk error. The process reports it and exits (failure rule 2).
-    pub fn release(&mut self, log_index: u64, keep_bytes: u64, frees_spares: bool) -> Result<Released, JournalError> {
+    pub fn release(&mut self, log_index: u64, keep_bytes: u64, spares: Spares) -> Result<Released, JournalError> {
+        if spares == Spares::Erase && self.disk_space.is_ample() {
+            match self.journal.discard_files() {
+                Ok(()) => self.journal.mark_newest()?,
+                Err(JournalError::DiskFull { .. }) => {}
+                Err(error) => return Err(error),
+            }
+        }
+
         let released = self.journal.release(log_index, keep_bytes)?;
-        if frees_spares {
+        if spares == Spares::Free {
             self.journal.drop_spares(SPARES_KEPT)?;
         }
         Ok(released)

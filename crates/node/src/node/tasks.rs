@@ -87,8 +87,9 @@ impl Node {
         }
     }
 
-    /// Takes the checkpoint that was requested to free space, once it is due.
+    /// Removes what deleted topics have left, and takes the checkpoint that was requested to free space once it is due.
     fn reclaim_space(&mut self, now: Now) {
+        self.tasks.checkpoints.erase_journal(&mut self.engine.base, now);
         if self.tasks.checkpoints.take_due_request(now) {
             self.take_checkpoint();
         }

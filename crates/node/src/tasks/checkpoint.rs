@@ -17,6 +17,9 @@ pub(crate) struct Checkpoints {
     copied_bytes: u64,
     /// Topics that were deleted since then.
     pub(super) deleted_topics: u32,
+    /// Whether a topic was deleted since the journal was last erased.
+    pub(super) erases_journal: bool,
+    pub(super) next_erasure_at: MonotonicTime,
     /// The file size of the last durable checkpoint, in bytes; 0 before the first.
     pub(super) last_bytes: u64,
     /// The number of files that it had to sync.

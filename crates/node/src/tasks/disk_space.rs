@@ -6,7 +6,7 @@
 use mortarmq_types::MonotonicTime;
 
 use crate::api::config::Now;
-use crate::api::output::Output;
+use crate::api::output::{Output, Spares};
 use crate::base::Base;
 use crate::tasks::checkpoint::Checkpoints;
 
@@ -26,19 +26,38 @@ impl Checkpoints {
     /// Requests the checkpoint that removes a deleted topic's files: at once if space is low or many have piled up.
     pub(crate) fn note_topic_deleted(&mut self, base: &Base) {
         self.deleted_topics += 1;
+        self.erases_journal = true;
         if base.disk.is_low || self.deleted_topics >= DELETED_TOPICS_MAX {
             return self.request(MonotonicTime::ZERO);
         }
 
-        let delay_ms = REMOVAL_DELAY_MS + self.last_bytes / REMOVAL_BYTES_PER_MS;
-        self.request(base.clock.last_turn().after_ms(delay_ms));
+        self.request(base.clock.last_turn().after_ms(self.removal_delay_ms()));
     }
 
     /// Releases the journal that the last durable checkpoint covers.
     pub(crate) fn release_journal(&self, base: &mut Base) {
-        let (log_index, frees_spares) = (self.durable, base.disk.is_low);
+        self.release_with(base, if base.disk.is_low { Spares::Free } else { Spares::Keep });
+    }
+
+    /// After a deletion, has the journal files with the topic's messages removed instead of recycled, by the next checkpoint.
+    pub(crate) fn erase_journal(&mut self, base: &mut Base, now: Now) {
+        if !self.erases_journal || now.monotonic < self.next_erasure_at || base.disk.is_low {
+            return;
+        }
+
+        self.erases_journal = false;
+        self.next_erasure_at = now.monotonic.after_ms(ERASURE_INTERVAL_MS);
+        self.release_with(base, Spares::Erase);
+        self.request(now.monotonic.after_ms(self.removal_delay_ms()));
+    }
+
+    fn release_with(&self, base: &mut Base, spares: Spares) {
         let keep_bytes = if base.disk.is_low { 0 } else { base.config.kept_journal_bytes(base.has_peers()) };
-        base.outputs.push(Output::ReleaseJournal { log_index, keep_bytes, frees_spares });
+        base.outputs.push(Output::ReleaseJournal { log_index: self.durable, keep_bytes, spares });
+    }
+
+    const fn removal_delay_ms(&self) -> u64 {
+        REMOVAL_DELAY_MS + self.last_bytes / REMOVAL_BYTES_PER_MS
     }
 
     /// The journal bytes after which the next checkpoint is taken. The journal is the space that the node can free by itself.
@@ -85,6 +104,8 @@ const DELETED_TOPICS_MAX: u32 = 1000;
 const REMOVAL_DELAY_MS: u64 = 10_000;
 /// A large state waits longer, so that these checkpoints write at most 1 MB/s.
 const REMOVAL_BYTES_PER_MS: u64 = 1000;
+/// New journal files must be zero-filled, which a steady stream of temporary topics must not cause all the time.
+const ERASURE_INTERVAL_MS: u64 = 600_000;
 /// The retry delay for a checkpoint that did not fit: space has to be freed first.
 const CHECKPOINT_RETRY_MS: u64 = 5000;
 /// Divides the checkpoint interval while space is low. By default that gives 64 MiB, which is one journal file.

@@ -9,6 +9,7 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use mortarmq_node::Spares;
 use mortarmq_node::drive::{DiskSpace, JournalBatchWriter};
 use mortarmq_shard::command::Batch;
 use mortarmq_storage::{JournalBatch, JournalEntry};
@@ -28,11 +29,11 @@ pub(crate) enum JournalJob {
     },
     /// Zero-fill a piece of the current file, because no batch is waiting.
     Prepare,
-    /// Release the files that a checkpoint covers. With `frees_spares`, also release all spare files but one.
+    /// Release the files that a checkpoint covers.
     Release {
         log_index: u64,
         keep_bytes: u64,
-        frees_spares: bool,
+        spares: Spares,
     },
     Membership {
         membership: Bytes,
@@ -73,8 +74,8 @@ impl JournalWriter {
                 Ok(continues) => return continues.then_some(Event::JournalPrepared),
                 Err(error) => end_after_disk_failure("the journal", &error),
             },
-            JournalJob::Release { log_index, keep_bytes, frees_spares } => {
-                self.release(log_index, keep_bytes, frees_spares);
+            JournalJob::Release { log_index, keep_bytes, spares } => {
+                self.release(log_index, keep_bytes, spares);
             }
             JournalJob::Membership { membership } => self.journal.set_membership(membership),
         }
@@ -109,8 +110,8 @@ impl JournalWriter {
             });
             match jobs.recv_timeout(FULL_PAUSE) {
                 // Releasing journal files after a checkpoint frees space.
-                Ok(JournalJob::Release { log_index, keep_bytes, frees_spares }) => {
-                    self.release(log_index, keep_bytes, frees_spares);
+                Ok(JournalJob::Release { log_index, keep_bytes, spares }) => {
+                    self.release(log_index, keep_bytes, spares);
                 }
                 Ok(JournalJob::Membership { membership }) => self.journal.set_membership(membership),
                 Ok(JournalJob::Append { .. }) => unreachable!("the node has only one journal write in flight"),
@@ -120,8 +121,8 @@ impl JournalWriter {
         }
     }
 
-    fn release(&mut self, log_index: u64, keep_bytes: u64, frees_spares: bool) {
-        match self.journal.release(log_index, keep_bytes, frees_spares) {
+    fn release(&mut self, log_index: u64, keep_bytes: u64, spares: Spares) {
+        match self.journal.release(log_index, keep_bytes, spares) {
             Ok(released) => tracing::debug!(log_index, files = released.files, "journal files released"),
             Err(error) => end_after_disk_failure("the journal", &error),
         }
@@ -266,7 +267,10 @@ mod tests {
             fixture.is_written(number, SHORT)
         } {}
         let waits_for = fixture.sent;
-        fixture.jobs.send(JournalJob::Release { log_index: 4, keep_bytes: 0, frees_spares: true }).expect("it runs");
+        fixture
+            .jobs
+            .send(JournalJob::Release { log_index: 4, keep_bytes: 0, spares: super::Spares::Free })
+            .expect("it runs");
         assert!(fixture.is_written(waits_for, LONG), "room was made behind its back");
         let shared: Arc<dyn Disk> = Arc::new(fixture.disk.clone());
         let covered = Some(Covered { log_index: 4 });

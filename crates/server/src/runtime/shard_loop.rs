@@ -313,8 +313,8 @@ impl ShardLoop {
                     self.channels.peers.set_incarnations(shard, &nodes);
                     self.send_to_journal(JournalJob::Membership { membership });
                 }
-                Output::ReleaseJournal { log_index, keep_bytes, frees_spares } => {
-                    self.send_to_journal(JournalJob::Release { log_index, keep_bytes, frees_spares });
+                Output::ReleaseJournal { log_index, keep_bytes, spares } => {
+                    self.send_to_journal(JournalJob::Release { log_index, keep_bytes, spares });
                 }
                 Output::Read { ticket, job } => {
                     self.channels.reads.send(ReadTask { ticket, job });

@@ -3,6 +3,7 @@
 
 use std::time::Duration;
 
+use mortarmq_node::Spares;
 use mortarmq_node::drive::{CheckpointJob, Flushed, read};
 use mortarmq_node::{CatchUpDone, CatchUpWork, ReadJob, ReadResult};
 use mortarmq_shard::StateSnapshot;
@@ -27,10 +28,9 @@ impl World {
             JournalState::NoRoom { .. } => {
                 // Files that a checkpoint releases free up space.
                 if matches!(process.journal_jobs.back(), Some(JournalJob::Release { .. }))
-                    && let Some(JournalJob::Release { log_index, keep_bytes, frees_spares }) =
-                        process.journal_jobs.pop_back()
+                    && let Some(JournalJob::Release { log_index, keep_bytes, spares }) = process.journal_jobs.pop_back()
                 {
-                    self.release(node, log_index, keep_bytes, frees_spares);
+                    self.release(node, log_index, keep_bytes, spares);
                 }
                 return;
             }
@@ -75,8 +75,8 @@ impl World {
                     Err(error) => return self.disk_failed(node, &error_chain(&error)),
                 }
             }
-            JournalJob::Release { log_index, keep_bytes, frees_spares } => {
-                self.release(node, log_index, keep_bytes, frees_spares);
+            JournalJob::Release { log_index, keep_bytes, spares } => {
+                self.release(node, log_index, keep_bytes, spares);
                 let done = Event::JournalDone { node, life, written: None };
                 self.at(self.now_us + told_after_us, done);
             }
@@ -84,10 +84,10 @@ impl World {
         self.after_disk(node);
     }
 
-    fn release(&mut self, node: usize, log_index: u64, keep_bytes: u64, frees_spares: bool) {
+    fn release(&mut self, node: usize, log_index: u64, keep_bytes: u64, spares: Spares) {
         self.nodes[node].enter(Site::Release);
         let Some(process) = &mut self.nodes[node].process else { return };
-        match process.journal.release(log_index, keep_bytes, frees_spares) {
+        match process.journal.release(log_index, keep_bytes, spares) {
             Ok(released) => self.trace.note(self.now_us, "released", &[node as u64, log_index, released.files]),
             Err(error) => self.disk_failed(node, &error_chain(&error)),
         }

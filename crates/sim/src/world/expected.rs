@@ -12,6 +12,7 @@ pub(super) mod windows;
 
 use std::collections::BTreeSet;
 
+use mortarmq_node::Spares;
 use mortarmq_node::{Delivery, Output};
 use mortarmq_shard::{Group, State};
 use mortarmq_types::{ConnectionId, DeliveryId, MemberId, Partition, Seq};
@@ -122,7 +123,7 @@ impl World {
             Output::SendPeer { message, .. } if message.from() >> 32 != node as u64 => {
                 self.fail(format!("node {} sent a message that names another sender", node + 1));
             }
-            Output::ReleaseJournal { keep_bytes: 0, frees_spares: false, .. }
+            Output::ReleaseJournal { keep_bytes: 0, spares: Spares::Keep | Spares::Erase, .. }
                 if is_fixed_cluster && self.settings.peer_lag_bytes > 0 =>
             {
                 self.fail(format!("P12: node {} keeps no journal for its peers", node + 1));

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 
+use mortarmq_node::Spares;
 use mortarmq_node::drive::{CheckpointJob, DiskSpace, JournalBatchWriter, SegmentWorkWriter, Turns, WaitGuard};
 use mortarmq_node::{DiskState, Node, Now, ReadJob};
 use mortarmq_shard::StateSnapshot;
@@ -145,7 +146,7 @@ pub(crate) struct Process {
 /// A job for the journal writer, as in the server.
 pub(crate) enum JournalJob {
     Append { ready_number: u64, batch: JournalBatch },
-    Release { log_index: u64, keep_bytes: u64, frees_spares: bool },
+    Release { log_index: u64, keep_bytes: u64, spares: Spares },
 }
 
 /// The state of the journal writer.

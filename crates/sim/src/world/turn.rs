@@ -189,8 +189,8 @@ impl World {
                     self.poke_segments(node);
                 }
                 Output::Membership { membership, .. } => process.journal.set_membership(membership),
-                Output::ReleaseJournal { log_index, keep_bytes, frees_spares } => {
-                    process.journal_jobs.push_back(JournalJob::Release { log_index, keep_bytes, frees_spares });
+                Output::ReleaseJournal { log_index, keep_bytes, spares } => {
+                    process.journal_jobs.push_back(JournalJob::Release { log_index, keep_bytes, spares });
                     self.poke_journal(node);
                 }
                 Output::Read { ticket, job } => {

@@ -63,7 +63,7 @@ impl Journal {
         self.file.newest_index = self.file.newest_index.max(batch.newest_index());
         self.next_batch += 1;
         self.previous_hash = hash;
-        self.hard_state = batch.hard_state;
+        (self.hard_state, self.last_clock) = (batch.hard_state, Some(batch.clock));
         // Do not keep the memory of one huge batch forever.
         self.buffer.clear();
         self.buffer.shrink_to(KEPT_BUFFER_BYTES);

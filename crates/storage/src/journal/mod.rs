@@ -152,6 +152,10 @@ pub struct Journal {
     marked: u64,
     /// Spare files for the next rollovers.
     spares: Vec<Spare>,
+    /// The files up to this number never become spares.
+    discard_through: u64,
+    /// When the last batch was written; `None` before the first.
+    last_clock: Option<Clock>,
     next_batch: u64,
     /// The hash of the last batch; 0 before the first.
     previous_hash: u64,

@@ -79,6 +79,8 @@ impl Journal {
             hard_state: recovered.hard_state,
             older,
             spares: find_spares(&*disk, &dir, &options, file.generations.present)?,
+            discard_through: 0,
+            last_clock: recovered.last_clock,
             marked: 0,
             file,
             next_batch,
@@ -185,6 +187,7 @@ impl Replayed {
     /// Converts this to an `OlderFile` once another file follows it.
     fn complete(self) -> OlderFile {
         OlderFile {
+            number: self.header.file,
             bytes: filled_bytes(&self.header, self.window.file_bytes()),
             generation: self.header.generation,
             newest_index: self.newest_index,

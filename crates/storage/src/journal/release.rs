@@ -1,7 +1,7 @@
 //! Releases journal files that a checkpoint covers.
 
 use super::spare::Spare;
-use super::{Journal, JournalError, OlderFile};
+use super::{Journal, JournalBatch, JournalError, OlderFile};
 use crate::disk::is_full;
 
 /// The files that [`Journal::release`] freed.
@@ -33,6 +33,21 @@ impl Journal {
         })
     }
 
+    /// Starts a new file, and has all earlier ones removed instead of recycled, so that no spare keeps the bytes of deleted messages.
+    /// The next call of [`Self::release`] that covers a file removes it.
+    ///
+    /// # Errors
+    /// As [`Self::append`].
+    pub fn discard_files(&mut self) -> Result<(), JournalError> {
+        self.discard_through = self.file.number;
+        self.drop_spares(0)?;
+
+        // The file with the newest batch must stay (invariant 5), so the new one gets a batch that changes nothing.
+        let Some(clock) = self.last_clock else { return Ok(()) };
+        self.poison_on_failure(|journal| journal.roll_over(0))?;
+        self.append(&JournalBatch { hard_state: self.hard_state, clock, ..JournalBatch::default() })
+    }
+
     /// Removes the oldest file from the list if it can be released.
     fn releasable(&mut self, log_index: u64, keep_bytes: u64) -> Option<OlderFile> {
         let oldest = self.older.front()?;
@@ -43,9 +58,10 @@ impl Journal {
         if may_go { self.older.pop_front() } else { None }
     }
 
-    /// Recycles a file as a spare, or removes it if there are enough spares or it has a different size.
+    /// Recycles a file as a spare, or removes it if there are enough spares, it has a different size, or it is discarded.
     fn free(&mut self, file: &OlderFile) -> Result<(), JournalError> {
-        let renamed = match self.free_spare_path().filter(|_| file.bytes == self.options.file_bytes) {
+        let is_reusable = file.bytes == self.options.file_bytes && file.number > self.discard_through;
+        let renamed = match self.free_spare_path().filter(|_| is_reusable) {
             Some(path) => match self.disk.rename(&file.path, &path) {
                 Ok(()) => Some(Spare { path, generation: file.generation }),
                 // There is no space even for the new name, so remove the file instead.

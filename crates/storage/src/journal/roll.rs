@@ -36,6 +36,7 @@ pub(super) struct JournalFile {
 
 /// A file that is no longer appended to.
 pub(super) struct OlderFile {
+    pub(super) number: u64,
     pub(super) path: PathBuf,
     pub(super) generation: u64,
     pub(super) bytes: u64,
@@ -111,6 +112,7 @@ impl JournalFile {
     /// Describes the file once it is no longer appended to.
     fn complete(&self) -> OlderFile {
         OlderFile {
+            number: self.number,
             path: self.path.clone(),
             generation: self.generations.present,
             bytes: self.filled_bytes,

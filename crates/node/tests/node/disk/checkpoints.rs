@@ -30,6 +30,30 @@ fn journal_files(rig: &Rig) -> Vec<String> {
 }
 
 #[test]
+fn deleted_topic_leaves_nothing_in_the_journal() {
+    let mut rig = rig();
+    let [topic, other] = ["orders", "other"].map(|name| rig.declare(name, 1).expect("no crash"));
+    rig.request(CONNECTION, vec![publish(other, 0, 1..2, b"")]).expect("no crash");
+    for _ in 0..200 {
+        rig.request(CONNECTION, vec![publish(topic, 0, 1..2, b"personal")]).expect("no crash");
+    }
+    let holders = |rig: &Rig| {
+        let journal = Path::new("data/journal");
+        let holds =
+            |name: &String| rig.disk.contents(&journal.join(name)).unwrap().windows(8).any(|it| it == b"personal");
+        rig.disk.list(journal).unwrap().into_iter().filter(holds).collect::<Vec<_>>()
+    };
+    assert!(holders(&rig).iter().any(|name| name.starts_with("spare")), "{:?}", holders(&rig));
+
+    rig.request(CONNECTION, vec![Request::Delete { name: "orders".to_owned() }]).expect("no crash");
+    rig.advance(12_000).expect("no crash");
+    assert_eq!(holders(&rig), [""; 0]);
+
+    let rig = Rig::start(&rig.disk.after_power_loss(7), RigOptions { now: rig.now, ..options() }).expect("it recovers");
+    assert_eq!(rig.node.shard().state().topics[&other].partitions[0].last_seq, Seq::FIRST);
+}
+
+#[test]
 #[ignore = "slow"]
 fn p1_restart_uses_checkpoint_and_releases_journal() {
     let mut rig = rig();

@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use bytes::{BufMut, BytesMut};
 use mortarmq_admin_api::{TraceView, WaitView};
+use mortarmq_node::Spares;
 use mortarmq_node::{
     AdminOperation, CallReply, Delivery, Failure, Node, NodeConfig, NodeError, NodeRecovery, Now, Output, Query,
     QueryReply, QueryResponse, ReadJob, ReadResult, Reply, Request, SegmentWork, Subscribe,
@@ -317,11 +318,14 @@ impl Rig {
                     self.node.handle_checkpoint_deferred(self.now, meta.log_index);
                 }
                 Output::Checkpoint { meta, snapshot, .. } => self.write_checkpoint(&meta, &snapshot)?,
-                Output::ReleaseJournal { log_index, keep_bytes, frees_spares } => {
-                    self.releases.push((log_index, keep_bytes, frees_spares));
+                Output::ReleaseJournal { log_index, keep_bytes, spares } => {
+                    self.releases.push((log_index, keep_bytes, spares == Spares::Free));
                     let begun = self.disk.operations();
+                    if spares == Spares::Erase {
+                        self.journal.discard_files().map_err(crashed)?;
+                    }
                     self.journal.release(log_index, keep_bytes).map_err(crashed)?;
-                    if frees_spares {
+                    if spares == Spares::Free {
                         self.journal.drop_spares(1).map_err(crashed)?;
                     }
                     self.note(begun, Activity::Release);
