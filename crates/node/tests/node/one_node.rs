@@ -261,7 +261,7 @@ fn a_backlog_in_many_partitions_costs_few_reads_and_few_bytes_of_the_journal() {
 #[test]
 fn p6_restart_keeps_acks_leases_and_balance() {
     let mut rig = rig();
-    let topic = rig.declare("orders", 1).expect("no crash");
+    let topic = rig.declare_with("orders", 1, r#"{"retry_backoff_base_ms": 0}"#).expect("no crash");
     rig.request(CONNECTION, vec![subscribe(topic, "billing", 1, 70, 4)]).expect("no crash");
     rig.request(CONNECTION, vec![publish(topic, 9, 1..7, b"")]).expect("no crash");
     let held = rig.take_deliveries();
@@ -286,10 +286,8 @@ fn p6_restart_keeps_acks_leases_and_balance() {
         rig.advance(3000).expect("no crash");
         rig.request(CONNECTION, vec![Request::Heartbeat { subscription: 1, leave: false }]).expect("no crash");
     }
-    let mut again: Vec<(u64, Cause)> =
+    let again: Vec<(u64, Cause)> =
         rig.take_deliveries().iter().map(|delivery| (number_of(delivery), delivery.cause)).collect();
-    // They have no key, so the jitter of their backoffs orders them.
-    again.sort_by_key(|(number, _)| *number);
     assert_eq!(again, [3, 4, 5].map(|number| (number, Cause::ConsumerLost)), "neither 1 nor 2 comes again (P6)");
 }
 

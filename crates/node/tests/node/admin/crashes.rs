@@ -133,10 +133,10 @@ impl Record {
     }
 
     fn delete(&mut self, rig: &mut Rig) -> Result<(), Crashed> {
-        // A new group of the same name repeats nothing, and starts after all messages if this one has settled any.
+        // The group has settled messages, so a new one of its name starts after all of them.
         let operation = AdminOperation::DeleteGroup { topic: "orders".to_owned(), group: "billing".to_owned() };
-        let all: Vec<u64> = (1..=self.sent).collect();
-        self.admin(rig, operation, &all, &[])?;
+        let (may, all): (Vec<u64>, Vec<u64>) = ((1..=self.sent).collect(), (1..=self.confirmed).collect());
+        self.admin(rig, operation, &may, &all)?;
         self.held.clear();
         rig.take_deliveries();
         Ok(())

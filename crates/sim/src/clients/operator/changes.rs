@@ -114,10 +114,12 @@ impl World {
     /// Counts a change, and checks that only a fault or another change made it fail.
     pub(crate) fn changed(&mut self, reached: &'static str, reply: &CallReply) {
         let Err(failure) = &reply.result else { return self.tally.reach(reached) };
+        let keeps_order = self.settings.apply_version >= mortarmq_shard::Rule::GrowthKeepsOrder.version().into();
+        let stops_growth =
+            failure.code == ErrorCode::InvalidTopic || (keeps_order && failure.code == ErrorCode::QueueInUse);
         let is_conflict =
             matches!(failure.code, ErrorCode::UserExists | ErrorCode::UnknownUser | ErrorCode::LinkConflict)
-                || (matches!(failure.code, ErrorCode::InvalidTopic | ErrorCode::QueueInUse)
-                    && reached == PARTITIONS_ADDED);
+                || (stops_growth && reached == PARTITIONS_ADDED);
 
         if !is_conflict && !is_transient(failure) {
             self.fail(format!("a valid change was rejected: {failure:?}"));
