@@ -22,12 +22,11 @@ pub(crate) async fn answer(node: Context, parameters: Parameters) -> RouteResult
 }
 
 fn page(mut topics: Vec<TopicSummary>, after: &str, limit: usize, may_see: impl Fn(&str) -> bool) -> TopicPage {
-    topics.retain(|topic| topic.name.as_str() > after);
+    // The token of the next page is a name, so it must be one that the caller may see.
+    topics.retain(|topic| topic.name.as_str() > after && may_see(&topic.name));
     topics.sort_unstable_by(|one, other| one.name.cmp(&other.name));
     let has_more = topics.len() > limit;
     topics.truncate(limit);
     let next_page_token = topics.last().filter(|_| has_more).map_or_else(String::new, |last| last.name.clone());
-    // Filter after truncating, so that a client with few grants cannot make the node check every topic for one page.
-    topics.retain(|topic| may_see(&topic.name));
     TopicPage { topics, next_page_token, missing_shards: Vec::new() }
 }

@@ -139,7 +139,7 @@ fn a_recreated_topic_keeps_nothing_of_the_deleted_one() {
 }
 
 #[test]
-fn a_page_of_topics_is_cut_before_grants_filter_it() {
+fn a_page_of_topics_names_none_that_the_grants_hide() {
     let node = Cluster::secured(1, &[]);
     let admin = &node.apis[0];
     for name in ["e", "a", "d", "B", "c"] {
@@ -153,9 +153,7 @@ fn a_page_of_topics_is_cut_before_grants_filter_it() {
     // The first token skips the dead-letter topics, whose names sort before letters.
     assert_eq!(page(admin, "limit=999999&page_token=A"), json!([["B", "a", "c", "d", "e"], ""]));
     assert_eq!(page(admin, "limit=2&page_token=A"), json!([["B", "a"], "a"]));
-    assert_eq!(page(&reader, "limit=2&page_token=A"), json!([[], "a"]));
-    assert_eq!(page(&reader, "limit=2&page_token=a"), json!([[], "d"]));
-    assert_eq!(page(&reader, "limit=2&page_token=d"), json!([["e"], ""]));
+    assert_eq!(page(&reader, "limit=2&page_token=A"), json!([["e"], ""]));
 }
 
 #[test]
