@@ -6,8 +6,7 @@ use mortarmq_admin_api::{GroupView, TopicView, group_set_command};
 use mortarmq_calls::{Settings, queries};
 use mortarmq_shard::Setting;
 use mortarmq_shard::recurring::Timing;
-use mortarmq_shard::settings::Preset;
-use mortarmq_shard::settings::{Scope, Source};
+use mortarmq_shard::settings::{Preset, Scope, Source};
 
 use crate::queue::Queue;
 
@@ -82,7 +81,10 @@ pub fn fairness_warning(given: &Settings, current: &Settings, has_priorities: bo
     {
         return Some(format!("keys still take turns, because {key} implies fair"));
     }
-    let key = limits.iter().find(|key| has_priorities && is_on(given, key))?;
+    let order = Setting::Order.key();
+    let is_ordered = given.get(order).is_some_and(|it| *it == "key");
+    let key =
+        limits.into_iter().find(|key| is_on(given, key)).or(is_ordered.then_some(order)).filter(|_| has_priorities)?;
     Some(format!("this topic has priorities, and {key} applies to each priority of a key separately"))
 }
 

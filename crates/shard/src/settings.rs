@@ -258,6 +258,11 @@ pub enum SettingError {
         /// The values that the key accepts.
         accepts: String,
     },
+    /// An order that could hold only within each priority.
+    #[error(
+        "order cannot be combined with max_priority, because each priority of a key would run separately; drop one"
+    )]
+    OrderWithPriorities,
     /// One setting under both of its names, with different values.
     #[error("{key} is given under two names, with different values")]
     Twice {

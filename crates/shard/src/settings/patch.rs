@@ -67,7 +67,13 @@ impl SettingsPatch {
                 Some(_) | None => patch.add(setting, number),
             }
         }
-        Ok(patch)
+
+        let is_on = |setting| patch.get(setting).is_some_and(|value| value != 0);
+        if is_on(Setting::MaxPriority) && is_on(Setting::Order) {
+            Err(SettingError::OrderWithPriorities)
+        } else {
+            Ok(patch)
+        }
     }
 
     /// The value of one setting, if the request sets it.

@@ -4,8 +4,7 @@ use std::collections::BTreeMap;
 
 use mortarmq_admin_api::DefaultsView;
 use mortarmq_calls::Settings;
-use mortarmq_shard::settings::Preset;
-use mortarmq_shard::settings::Source;
+use mortarmq_shard::settings::{Preset, Source};
 use mortarmq_shard::{DefaultKey, Setting, State};
 
 pub(crate) fn view(state: &State) -> DefaultsView {

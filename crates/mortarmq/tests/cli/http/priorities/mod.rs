@@ -139,7 +139,10 @@ fn uncached_backlog_stays_strict() {
 #[test]
 fn only_ready_messages_go_first() {
     let (_node, api) = Cluster::single();
-    let jobs = api.create("jobs", json!({"max_priority": 3, "order": "key", "max_in_flight": 2}));
+    let ordered = json!({"name": "jobs", "max_priority": 3, "order": "key"});
+    api.post("/v1/topics", ordered).expect_refused(400, "order cannot be combined with max_priority");
+
+    let jobs = api.create("jobs", json!({"max_priority": 3, "preset": "standard", "max_in_flight": 2}));
     jobs.with("mortar-delay-ms", "3600000").produce("priority=3", "1").expect(202);
     jobs.produce_batch(vec![json!({"payload": 1, "priority": 2, "key": "anna"}); 2]).expect(202);
     produce(&jobs, &[0, 1, 1, 1]);
