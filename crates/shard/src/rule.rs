@@ -273,7 +273,8 @@ rules! {
 
     // Version 6: safe defaults.
 
-    /// Before, outside the preset `jobs`, the default retention dropped the messages that waited for their first consumer.
+    /// Before, outside the preset `jobs`, the default retention dropped the messages that waited for their first consumer. So it did
+    /// in a named group, once `default` had had one.
     EveryPresetAwaitsConsumer, since 6;
     /// Before, a group of a plain topic that was deleted and created again received its settled messages once more.
     EveryDeletedGroupRepeatsNothing, since 6;

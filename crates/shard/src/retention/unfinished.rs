@@ -1,7 +1,7 @@
 //! No default deletes unfinished work, from apply version 3 on (P4).
 //!
 //! If nobody has set a topic's `retention_ms`, it stops at the first unsettled message of each group that has had a consumer. In a
-//! partition that has received a dead letter, every group counts. So it does until `default` has had a consumer. An `expire_idle_ms`
+//! partition that has received a dead letter, every group counts. So does a group that can still expect its first consumer. An `expire_idle_ms`
 //! from the cluster defaults spares the same groups, and the working groups of the preset `jobs`.
 
 use std::ops::Range;
@@ -110,8 +110,9 @@ impl State {
 
     fn is_protected(&self, group: &Group, partition: &PartitionState) -> bool {
         let topic = &self.topics[&group.topic];
-        let awaits_worker = self.awaits_consumer(topic, &group.name)
-            && topic.groups.get(QUEUE_GROUP).is_none_or(|id| self.groups[id].is_unread);
+        let lacks_worker = topic.groups.get(QUEUE_GROUP).is_none_or(|id| self.groups[id].is_unread);
+        let awaits_worker =
+            self.awaits_consumer(topic, &group.name) && (lacks_worker || self.has(Rule::EveryPresetAwaitsConsumer));
         !group.is_unread || partition.kept.has_dead_letters || awaits_worker
     }
 
