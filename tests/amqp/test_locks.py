@@ -41,6 +41,7 @@ GUARDED: dict[str, list[tuple[str, Any]]] = {
     "GET /v1/jobs/{id}/saved": [("", None), ("name=progress", None)],
     f"GET {T}/jobs/{{partition}}/{{offset}}/progress": [("", None)],
     "GET /v1/jobs/{id}/progress": [("", None)],
+    "GET /v1/jobs/{id}/position": [("", None)],
     "GET /v1/jobs/{id}": [("", None), ("wait=10ms", None)],
     **{f"POST /v1/jobs/{{id}}/{verb}": [(query, {})] for verb, query in JOB_CHANGES.items()},
     **{f"POST /v1/jobs/{verb}": [(query, {"ids": ["{id}"]})] for verb, query in JOB_CHANGES.items()},

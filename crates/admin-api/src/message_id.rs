@@ -1,68 +1,26 @@
-//! The id of a job, which is also the `MessageId` of the SQS API. It is shaped as a UUID but holds the message's location, so it needs no index.
+//! The text of a job's id, which is also the `MessageId` of the SQS API. Only the cluster can tell which job it names.
 
 use std::fmt;
 
 use serde::{Serialize, Serializer};
 
-/// A message's location in the form `cccccccc-iiii-8iii-8ppp-ssssssssssss`: cluster, topic incarnation, partition and sequence.
+/// A UUID of version 8.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct MessageId {
-    /// The first 32 bits of the cluster's id.
-    cluster: u32,
-    /// The low 28 bits of the topic's incarnation.
-    incarnation: u64,
-    /// The partition; 12 bits.
-    pub partition: u16,
-    /// The sequence; 48 bits.
-    pub sequence: u64,
-}
+pub struct MessageId(pub u128);
 
 impl MessageId {
-    /// The id of the message at this location.
-    #[must_use]
-    pub const fn new(cluster_id: [u8; 16], incarnation: u64, partition: u16, sequence: u64) -> Self {
-        Self {
-            cluster: u32::from_be_bytes([cluster_id[0], cluster_id[1], cluster_id[2], cluster_id[3]]),
-            incarnation: incarnation & INCARNATION_MASK,
-            partition: partition & 0xfff,
-            sequence: sequence & 0xffff_ffff_ffff,
-        }
-    }
-
     /// Parses an id; `None` if MortarMQ cannot have issued it.
     #[must_use]
     pub fn parse(text: &str) -> Option<Self> {
-        let [cluster, high, low, partition, sequence] = text.splitn(5, '-').collect::<Vec<_>>()[..] else {
-            return None;
-        };
-        let number = |digits, width| u64::from_str_radix(digits, 16).ok().filter(|_| str::len(digits) == width);
-        let id = Self {
-            cluster: number(cluster, 8)?.try_into().ok()?,
-            incarnation: number(high, 4)? << 12 | number(low.strip_prefix('8')?, 3)?,
-            partition: number(partition.strip_prefix('8')?, 3)?.try_into().ok()?,
-            sequence: number(sequence, 12)?,
-        };
-        (id.sequence > 0 && !text.contains('+')).then_some(id)
+        let id = Self(u128::from_str_radix(&text.get(..36)?.replace('-', ""), 16).ok()?);
+        let has_shape = matches!((id.0 >> 76 & 0xf, id.0 >> 60 & 0xf), (8, 8 | 9));
+        (has_shape && id.text().as_str().eq_ignore_ascii_case(text)).then_some(id)
     }
 
     /// The id as text.
     #[must_use]
     pub fn text(self) -> UuidText {
-        let high = u64::from(self.cluster) << 32 | (self.incarnation >> 12) << 16 | 0x8000 | self.incarnation & 0xfff;
-        let low = u64::from(0x8000 | self.partition) << 48 | self.sequence;
-        UuidText::new(u128::from(high) << 64 | u128::from(low))
-    }
-
-    /// Whether the message belongs to the topic with this incarnation.
-    #[must_use]
-    pub const fn is_in_topic(self, incarnation: u64) -> bool {
-        incarnation & INCARNATION_MASK == self.incarnation
-    }
-
-    /// The part of the topic's incarnation that the id holds.
-    #[must_use]
-    pub const fn topic(self) -> u64 {
-        self.incarnation
+        UuidText::new(self.0)
     }
 }
 
@@ -103,20 +61,19 @@ impl UuidText {
     }
 }
 
-const INCARNATION_MASK: u64 = (1 << 28) - 1;
-
 #[cfg(test)]
 mod tests {
     use super::MessageId;
 
     #[test]
-    fn an_id_is_a_uuid_that_holds_the_location() {
-        let (id, text) = (MessageId::new([0xab; 16], 0x123_4567, 1023, 41), "abababab-1234-8567-83ff-000000000029");
-        assert_eq!((id.to_string().as_str(), MessageId::parse(text)), (text, Some(id)));
-        for bad in
-            ["orders", "abababab-1234-4567-83ff-000000000029", "abababab-1234-8567-83ff-000000000000", &text[1..]]
-        {
-            assert_eq!(MessageId::parse(bad), None, "{bad}");
+    fn an_id_is_a_uuid_of_version_8() {
+        let (id, text) = (MessageId(0x0bab_abab_1234_8567_93ff_0000_0000_0029), "0bababab-1234-8567-93ff-000000000029");
+        assert_eq!(id.to_string(), text);
+        assert_eq!([MessageId::parse(text), MessageId::parse(&text.to_uppercase())], [Some(id); 2]);
+
+        let changed = [("-8", "-4"), ("-9", "-a"), ("0b", "+b"), ("0b", "b"), ("b-1", "-b1"), ("29", "290")];
+        for bad in changed.map(|(old, new)| text.replace(old, new)) {
+            assert_eq!(MessageId::parse(&bad), None, "{bad}");
         }
     }
 }

@@ -34,6 +34,9 @@ pub struct Message {
     /// The headers, in publish order.
     #[serde(default)]
     pub headers: Vec<Header>,
+    /// Whether its contents are withheld, because its job's retention is over.
+    #[serde(default)]
+    pub past_retention: bool,
 }
 
 /// One header of a stored message.

@@ -38,7 +38,7 @@ pub use admin::queries::{self, Audience, Query, TopicSelection, TypedQuery};
 pub use admin::schedules::{ScheduleChange, ScheduleList, ScheduleSelection, ScheduleStatus};
 pub use admin::tasks::{Stall, TaskFindings, TaskSelection, WaitingParent, WorkerPart};
 pub use admin::views::{
-    DeadLetterView, DeadLettersView, PeekView, PeekedMessage, QueueView, TopicsView, exchange_view,
+    DeadLetterView, DeadLettersView, PeekView, PeekedMessage, QueueView, TopicsView, exchange_view, remove_error_texts,
 };
 pub use call::{
     Call, CallReply, CallResponse, Candidate, GroupName, JobDetails, Receipt, Receive, Received, Settlement, Worker,

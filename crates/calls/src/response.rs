@@ -1,6 +1,5 @@
 //! The replies to the requests of client connections.
 
-use mortarmq_shard::lineage::IdChange;
 use mortarmq_shard::{Published, Routed, SettleCode};
 use mortarmq_types::{DeliveryId, Epoch, MemberId, NodeId, Position, TopicIncarnation};
 use serde::{Deserialize, Serialize};
@@ -120,7 +119,4 @@ pub struct TopicMetadata {
     /// In a cluster with several shards, the leader of its own and that leader's term.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub leader: Option<(NodeId, Epoch)>,
-    /// The effect of restores on the topic's job ids. Only the lookup of a single name reports it.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub id_changes: Vec<IdChange>,
 }

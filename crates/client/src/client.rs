@@ -5,7 +5,7 @@ use std::sync::Arc;
 use bytes::BytesMut;
 use mortarmq_types::priority::partition_for;
 use mortarmq_types::{Epoch, NodeId, Partition, Position, TopicIncarnation};
-use mortarmq_wire::ops::{self, Declare, DeclareOk, IdPrefix, MetadataOk, TopicState};
+use mortarmq_wire::ops::{self, Declare, DeclareOk, MetadataOk, TopicState};
 use mortarmq_wire::{DecodeError, ErrorCode, List, Op, Outcome};
 use tokio::sync::oneshot;
 
@@ -170,17 +170,6 @@ impl Client {
             return Ok(0);
         }
         Ok(u8::try_from(found.partition_count.saturating_sub(1)).unwrap_or(u8::MAX))
-    }
-
-    /// Returns a topic with the prefixes that restores have given its job ids, ascending.
-    ///
-    /// # Errors
-    /// Fails if the topic does not exist, or as [`Self::metadata`].
-    pub async fn id_prefixes(&self, topic: &str) -> Result<(Topic, Vec<IdPrefix>), ClientError> {
-        let answer = self.look_up(&[topic]).await?;
-        let (ok, prefixes) = MetadataOk::decode_with_id_prefixes(&answer.result).map_err(bad_answer(Op::Metadata))?;
-        let found = Metadata::of(&ok).topics.pop().ok_or_else(|| ClientError::unknown_topic(topic))?;
-        Ok((found, prefixes.iter().collect()))
     }
 
     /// Creates a producer for an existing topic.

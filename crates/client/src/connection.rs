@@ -215,7 +215,7 @@ async fn open(server: &str, options: &ClientOptions, connector: Option<&Connecto
     };
     let mut write = BytesMut::new();
     let name = &options.name[..options.name.floor_char_boundary(usize::from(u8::MAX))];
-    let connect = Connect { token: &options.token, client_name: name.as_bytes() };
+    let connect = Connect { token: &options.token, client_name: name.as_bytes(), wants_job_ids: options.job_ids };
     connect.encode(&mut write).map_err(|error| told(&error))?;
     stream.write_all(&write).await.map_err(|error| told(&error))?;
     stream.flush().await.map_err(|error| told(&error))?;

@@ -154,7 +154,7 @@ pub use mortarmq_types::{
     Attempt, Cause, CommitIndex, DeliveryId, Epoch, NodeId, Partition, Position, ProducerId, ProducerSeq, Seq,
     TopicIncarnation, WallTime,
 };
-pub use mortarmq_wire::ops::{IdPrefix, StartPolicy, TopicState};
+pub use mortarmq_wire::ops::{StartPolicy, TopicState};
 pub use mortarmq_wire::{DecodeError, EncodeError, ErrorCode, Op, Outcome};
 pub use options::{
     ClientOptions, ConsumerOptions, ProducerOptions, PullOptions, ReconnectOptions, TlsOptions, TopicOptions,

@@ -30,6 +30,8 @@ pub struct ClientOptions {
     pub answer_timeout: Duration,
     /// The backoff and time limit for reconnects and retries.
     pub reconnect: ReconnectOptions,
+    /// Whether the result of [`Producer::send`](crate::Producer::send) has the job id. Defaults to `false`.
+    pub job_ids: bool,
     /// Records the client's operations for `mortarmq check`. `None`, the default, disables recording.
     #[cfg(feature = "history")]
     pub recording: Option<crate::history::Recording>,
@@ -72,6 +74,7 @@ impl Default for ClientOptions {
             connect_timeout: Duration::from_secs(5),
             answer_timeout: Duration::from_secs(8),
             reconnect: ReconnectOptions::default(),
+            job_ids: false,
             #[cfg(feature = "history")]
             recording: None,
         }
@@ -90,6 +93,7 @@ impl std::fmt::Debug for ClientOptions {
             .field("connect_timeout", &self.connect_timeout)
             .field("answer_timeout", &self.answer_timeout)
             .field("reconnect", &self.reconnect)
+            .field("job_ids", &self.job_ids)
             .finish()
     }
 }

@@ -50,6 +50,9 @@ pub struct Published {
     pub commit_index: CommitIndex,
     /// Whether the message was already stored, by an earlier attempt or by a publish with the same idempotency key.
     pub deduplicated: bool,
+    /// The bytes of the job id, which is a UUID. Only with [`ClientOptions::job_ids`](crate::ClientOptions::job_ids), and not while the
+    /// cluster is being upgraded from 0.5.0.
+    pub job_id: Option<[u8; 16]>,
 }
 
 /// A future that resolves to the result of a [`Producer::send`].
@@ -178,13 +181,14 @@ impl Future for Receipt {
 }
 
 impl Published {
-    pub(crate) const fn of(ok: &PublishOk) -> Self {
+    pub(crate) const fn of(ok: &PublishOk, job_id: Option<[u8; 16]>) -> Self {
         Self {
             partition: ok.partition,
             seq: ok.seq,
             epoch: ok.position.epoch,
             commit_index: ok.position.commit_index,
             deduplicated: ok.deduplicated,
+            job_id,
         }
     }
 
@@ -196,6 +200,7 @@ impl Published {
             epoch: position.epoch,
             commit_index: position.commit_index,
             deduplicated: record.deduplicated,
+            job_id: None,
         };
         ok.records.iter().map(one).collect()
     }

@@ -13,11 +13,8 @@ use axum::middleware::Next;
 use axum::response::{IntoResponse as _, Response};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use mortarmq_admin_api::MessageId;
 use mortarmq_calls::Failure;
 use mortarmq_service::{Caller, Credentials, Queue};
-use mortarmq_shard::MessageLocation;
-use mortarmq_types::{Partition, Seq, TopicIncarnation};
 
 use crate::api::Api;
 use crate::body::{self, BodyLimit, RawBody};
@@ -44,16 +41,6 @@ pub(crate) struct Context {
 impl Context {
     pub(crate) fn queue(&self) -> &Queue {
         &self.api.queue
-    }
-
-    /// The job ids of a topic's messages.
-    pub(crate) fn job_ids(&self, topic: TopicIncarnation) -> impl Fn(Partition, Seq) -> MessageId {
-        let catalog = self.queue().catalog();
-        move |partition, seq| {
-            let stored_by = catalog.issuer_of(MessageLocation { topic, partition, seq });
-            let cluster_id = stored_by.unwrap_or_else(|| self.api.process.cluster_id());
-            MessageId::new(cluster_id, topic.get(), partition.get(), seq.get())
-        }
     }
 }
 

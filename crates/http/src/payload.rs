@@ -108,6 +108,9 @@ pub(crate) struct Message<'a> {
     /// The full size of the value, if the request set `max_payload_bytes`.
     #[serde(skip_serializing_if = "Option::is_none")]
     payload_bytes: Option<usize>,
+    /// Set in a peek if the job's retention is over, so that its key, value and headers are withheld.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    past_retention: bool,
     /// When it was stored, in seconds since 1970.
     timestamp: u64,
     #[serde(flatten)]
@@ -198,7 +201,7 @@ impl<'a> Message<'a> {
         let position = Position { epoch: message.epoch.into(), commit_index: message.commit_index.into() };
         let at = (message.partition, message.sequence.into());
         let stored = Self::new(topic, at, message.published_at_ms, position, &message.record, contents, encoding);
-        Self { id: message.id.clone(), ..stored }
+        Self { id: message.id.clone(), past_retention: message.is_past_retention, ..stored }
     }
 
     /// As [`Self::stored`], with the exact bytes of the value or of its beginning.
@@ -269,6 +272,7 @@ impl<'a> Message<'a> {
             payload_encoding,
             value_base64: None,
             payload_bytes: None,
+            past_retention: false,
             timestamp: stored_at_ms / 1000,
             lease: Lease::default(),
             commit_index: position.commit_index.get(),

@@ -104,6 +104,7 @@ fn table(listener: Listener) -> OpenApiRouter<Arc<Api>> {
 fn jobs_table() -> OpenApiRouter<Arc<Api>> {
     OpenApiRouter::new()
         .routes(routes!(jobs::by_id::status))
+        .routes(routes!(jobs::by_id::position))
         .routes(routes!(jobs::by_id::cancel))
         .routes(routes!(jobs::by_id::reschedule))
         .routes(routes!(jobs::by_id::retry))

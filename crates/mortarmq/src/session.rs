@@ -53,7 +53,7 @@ impl ServerArgs {
     /// # Errors
     /// Unreachable if no server responds or the TLS handshake fails; rejected if the token is not accepted.
     pub(crate) async fn connect(&self) -> Result<Client, Failure> {
-        self.connect_with(ReconnectOptions::default()).await
+        self.connect_with(ClientOptions::default()).await
     }
 
     /// Sends a request, and repeats it unless a shard has had no leader for as long as the broker waits.
@@ -61,7 +61,8 @@ impl ServerArgs {
     /// # Errors
     /// As [`Self::connect`], or the request's failure.
     pub(crate) async fn ask<T>(&self, request: impl AsyncFn(&Client) -> Result<T, ClientError>) -> Result<T, Failure> {
-        let once = ReconnectOptions { give_up_after: Some(Duration::ZERO), ..ReconnectOptions::default() };
+        let reconnect = ReconnectOptions { give_up_after: Some(Duration::ZERO), ..ReconnectOptions::default() };
+        let once = ClientOptions { reconnect, ..ClientOptions::default() };
         let blames_shard =
             |error: &ClientError| error.code() == Some(ErrorCode::QuorumLost) && error.outcome() == Outcome::Refused;
 
@@ -72,14 +73,14 @@ impl ServerArgs {
         result.map_err(|error| failure(&error))
     }
 
-    async fn connect_with(&self, reconnect: ReconnectOptions) -> Result<Client, Failure> {
+    /// As [`Self::connect`], with further options.
+    pub(crate) async fn connect_with(&self, options: ClientOptions) -> Result<Client, Failure> {
         let options = ClientOptions {
-            reconnect,
             servers: self.server.clone(),
             token: self.token.clone().unwrap_or_default().into_bytes(),
             tls: self.tls.options()?,
             name: format!("mortarmq {}", env!("CARGO_PKG_VERSION")),
-            ..ClientOptions::default()
+            ..options
         };
         Client::connect(options).await.map_err(|error| match error.code() {
             Some(ErrorCode::AuthFailed) if self.token.is_none() => failure(&error).with_remedy(PASS_A_TOKEN.to_owned()),

@@ -93,7 +93,13 @@ fn handle_frame(session: &mut Session, op: u8, payload: &[u8], out: &mut BytesMu
     }
 
     match Request::decode(op, payload).map_err(failure_of)? {
-        Request::Publish(publish) => ready!(publish::one(session, &publish))?,
+        Request::Publish(publish) => {
+            ready!(publish::one(session, &publish))?;
+            if session.wants_job_ids {
+                session.outstanding.push_for_id(op, publish.topic_id);
+                return Poll::Ready(Ok(()));
+            }
+        }
         Request::PublishBatch(batch) => ready!(publish::batch(session, &batch))?,
         Request::Settle(settle) => settle::many(session, &settle),
         Request::Ack(ack) => settle::ack(session, &ack)?,

@@ -14,10 +14,18 @@ pub(crate) struct Outstanding {
 
 #[derive(Clone, Copy, Debug)]
 struct ResponseSlot {
-    op: u8,
-    /// The number of items of a TXN, whose response has a code for each.
-    acks: usize,
+    request: Awaited,
     read_at: Instant,
+}
+
+/// What a response needs of its request.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Awaited {
+    pub(crate) op: u8,
+    /// The number of items of a TXN, whose response has a code for each.
+    pub(crate) acks: usize,
+    /// The topic handle of a PUB whose response is to have the job id; otherwise 0.
+    pub(crate) id_topic: u16,
 }
 
 impl Outstanding {
@@ -37,16 +45,20 @@ impl Outstanding {
 
     /// Records a request that was added to the pipeline: its raw op, and the number of its items if it is a TXN.
     pub(crate) fn push(&mut self, op: u8, acks: usize) {
-        self.slots.push_back(ResponseSlot { op, acks, read_at: self.read_at });
+        self.slots.push_back(ResponseSlot { request: Awaited { op, acks, id_topic: 0 }, read_at: self.read_at });
     }
 
-    /// Removes the oldest outstanding request and returns its op and its number of acks.
+    /// Records a PUB whose response is to have the job id.
+    pub(crate) fn push_for_id(&mut self, op: u8, id_topic: u16) {
+        self.slots.push_back(ResponseSlot { request: Awaited { op, acks: 0, id_topic }, read_at: self.read_at });
+    }
+
+    /// Removes the oldest outstanding request.
     ///
     /// # Panics
     /// If no request is outstanding: the node responds to each request once.
-    pub(crate) fn pop(&mut self) -> (u8, usize) {
-        let slot = self.slots.pop_front().expect("the node responds to each request once");
-        (slot.op, slot.acks)
+    pub(crate) fn pop(&mut self) -> Awaited {
+        self.slots.pop_front().expect("the node responds to each request once").request
     }
 
     /// Frees the queue if it is empty.

@@ -4,18 +4,18 @@ use bytes::BytesMut;
 use mortarmq_calls::refusal::settle_code;
 use mortarmq_calls::{Delivery, Failure, MetadataView, Reply, Response};
 use mortarmq_service::contents::{stored_body, without_blind_copies};
-use mortarmq_shard::lineage::IdChange;
-use mortarmq_shard::{Notice, Published, SettleCode};
+use mortarmq_shard::{MessageLocation, Notice, Published, SettleCode};
 use mortarmq_types::{MonotonicTime, Position, TopicIncarnation};
 use mortarmq_wire::frame::{MAX_BATCH_ITEMS, WIRE_VERSION};
 use mortarmq_wire::ops::{
-    ConnectOk, CreditOk, DeclareOk, ErrorAnswer, IdPrefix, IdentifyOk, ItemCode, Message, MetadataNode, MetadataOk,
+    ConnectOk, CreditOk, DeclareOk, ErrorAnswer, IdentifyOk, ItemCode, Message, MetadataNode, MetadataOk,
     MetadataTopic, NoticeKind, PingOk, PositionOk, PublishBatchOk, PublishOk, PullOk, RecordOk, SettleOk, SubscribeOk,
     TopicState, TransactionOk,
 };
 use mortarmq_wire::{EncodeError, ErrorCode, List, Op, Outcome, RecordBody};
 
 use crate::intake::NO_OP;
+use crate::outstanding::Awaited;
 use crate::session::Session;
 
 /// Whether the connection stays open after a response.
@@ -29,10 +29,10 @@ pub(crate) enum AfterResponse {
 
 /// Appends the response to the oldest outstanding request.
 pub(crate) fn write_reply(session: &mut Session, reply: Reply, out: &mut BytesMut) -> AfterResponse {
-    let (op, acks) = session.outstanding.pop();
+    let request @ Awaited { op, .. } = session.outstanding.pop();
     let position = reply.position;
     let failure = match reply.result {
-        Ok(response) => match write_response(session, (op, acks), position, response, out) {
+        Ok(response) => match write_response(session, request, position, response, out) {
             Ok(()) => {
                 count(session, op, None);
                 return AfterResponse::KeepOpen;
@@ -144,7 +144,7 @@ pub(crate) fn write_notice(session: &mut Session, subscription_id: u16, notice: 
 
 fn write_response(
     session: &mut Session,
-    (op, acks): (u8, usize),
+    Awaited { op, acks, id_topic }: Awaited,
     position: Position,
     response: Response,
     out: &mut BytesMut,
@@ -154,7 +154,7 @@ fn write_response(
             if published.deduplicated {
                 session.api.process.count_publish(1, 0);
             }
-            published_ok(published, position).encode(out);
+            write_published(session, id_topic, published, position, out);
         }
         Response::PublishedBatch(records) => return write_batch(acks, &records, position, out),
         Response::Settled(codes) => return write_settled(op, &codes, position, out),
@@ -205,9 +205,15 @@ fn count(session: &Session, op: u8, code: Option<ErrorCode>) {
     }
 }
 
-fn published_ok(published: Published, position: Position) -> PublishOk {
+fn write_published(session: &Session, id_topic: u16, published: Published, position: Position, out: &mut BytesMut) {
     let Published { partition, seq, deduplicated } = published;
-    PublishOk { seq, position, deduplicated, partition }
+    let ok = PublishOk { seq, position, deduplicated, partition };
+
+    let id_of = |topic| session.pipeline.job_id(MessageLocation { topic, partition, seq });
+    match session.handles.topic(id_topic).and_then(id_of) {
+        Some(id) => ok.encode_with_job_id(id.to_be_bytes(), out),
+        None => ok.encode(out),
+    }
 }
 
 /// Appends the response to a TXN, or to a PUB_BATCH if there are no acks.
@@ -273,14 +279,6 @@ fn write_metadata(
         });
     }
 
-    let mut prefixes = Vec::new();
-    if let [only] = &view.topics[..] {
-        // Producers need this lookup, so it must not fail even after dozens of restores of a thousand partitions.
-        for &IdChange { partition, first_seq, prefix } in only.id_changes.iter().take(u16::MAX.into()) {
-            prefixes.push(IdPrefix { partition, first_seq, prefix });
-        }
-    }
-
     let node_id = session.api.config.node_id;
     let own_address = session.client_address.to_string();
     let peers = session.api.process.nodes();
@@ -290,7 +288,7 @@ fn write_metadata(
     // The order names the leader even if no topic does.
     nodes.sort_by_key(|node| (node.node_id != view.leader, node.node_id));
     let (nodes, topics) = (List::from(&nodes[..]), List::from(&topics[..]));
-    MetadataOk { nodes, topics, position }.encode_with_id_prefixes(&with_priorities, &prefixes, out).map_err(|error| {
+    MetadataOk { nodes, topics, position }.encode_with_priorities(&with_priorities, out).map_err(|error| {
         Failure::new(
             ErrorCode::TooLarge,
             format!("the response does not fit in a frame ({error}); request fewer topics"),

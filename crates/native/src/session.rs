@@ -27,6 +27,8 @@ pub(crate) struct Session {
     pub(crate) stage: Stage,
     /// Whether the client has asked for the cluster's id in the results of PING.
     pub(crate) wants_cluster_id: bool,
+    /// Whether it has asked for the job id in the results of PUB.
+    pub(crate) wants_job_ids: bool,
     pub(crate) handles: Handles,
     pub(crate) subscriptions: BTreeMap<u16, Subscription>,
     pub(crate) outstanding: Outstanding,
@@ -72,6 +74,7 @@ impl Session {
             registration,
             stage: Stage::BeforeConnect,
             wants_cluster_id: false,
+            wants_job_ids: false,
             handles: Handles::default(),
             subscriptions: BTreeMap::new(),
             outstanding: Outstanding::new(Instant::now()),

@@ -1,12 +1,12 @@
 //! Queries and admin operations: the grant that each needs, and the limits on how many run at once.
 
-use mortarmq_admin_api::{LinkBalance, StatsView, TaskView, TraceEvent};
+use mortarmq_admin_api::{LinkBalance, StatsView, TaskView};
 use mortarmq_calls::refusal::unexpected_response;
 use mortarmq_calls::{
     AdminOperation, Audience, Call, CallReply, CallResponse, CatalogChange, Failure, FromResponse, Operation, Query,
     QueryReply, QueryResponse, ScheduleSelection, TaskFindings, TaskSelection, TopicSelection, TypedQuery,
+    remove_error_texts,
 };
-use mortarmq_shard::ledger::DeathDetail;
 use mortarmq_types::Position;
 use mortarmq_wire::{ErrorCode, Outcome};
 use tokio::sync::{Semaphore, SemaphorePermit};
@@ -80,6 +80,7 @@ impl Queue {
         };
         let guarded = query.topic().filter(|_| !is_description(&query)).map(str::to_owned);
         let may_read = query.topic().is_some_and(|topic| caller.rights.may(Action::Read, topic));
+        let has_id = matches!(&query, Query::Job(job) if job.is_from_id());
         let hides_workers = matches!(&query, Query::Groups { topic } if !caller.manages(&self.catalog(), topic));
 
         let run = async {
@@ -121,8 +122,11 @@ impl Queue {
                     error.take_if(|_| !may_read_errors(caller, &catalog, name));
                 }
             }
-            Ok(QueryResponse::Trace(view)) if !may_read => view.events.iter_mut().for_each(remove_error_text),
-            Ok(QueryResponse::Job(job)) => hide_texts(caller, &self.catalog(), job),
+            Ok(QueryResponse::Trace(view)) if !may_read => {
+                view.message_id = None;
+                remove_error_texts(view);
+            }
+            Ok(QueryResponse::Job(job)) => hide_texts(caller, &self.catalog(), job, has_id),
             Ok(_) | Err(_) => {}
         }
         reply
@@ -284,15 +288,6 @@ fn has_changed(response: &QueryResponse) -> bool {
         QueryResponse::Job(job) => !job.is_conflict,
         QueryResponse::Declared(declared) => declared.has_changed,
         _ => true,
-    }
-}
-
-/// Removes a consumer's error text, which often quotes the message.
-fn remove_error_text(event: &mut TraceEvent) {
-    match event.stage.as_str() {
-        "lease_ended" => event.detail.clear(),
-        "dead" => DeathDetail::remove_error(&mut event.detail),
-        _ => {}
     }
 }
 

@@ -8,7 +8,6 @@ use mortarmq_admin_api::{ClusterView, Finding, FindingKind, FindingsView, Messag
 use mortarmq_calls::{JobAddress, QueryReply, Stall, TaskFindings, WaitingParent, queries};
 use mortarmq_shard::Catalog;
 use mortarmq_shard::queue::QUEUE_GROUP;
-use mortarmq_types::{Partition, Seq};
 
 use crate::access::Action;
 use crate::access::login::Caller;
@@ -77,15 +76,16 @@ impl Queue {
 
     /// The finding about a parent, unless all of its stalled children have ended.
     async fn stuck_parent(&self, parent: &WaitingParent, stall: &Stall) -> Option<Finding> {
-        let children: Vec<_> = parent.children.iter().filter_map(|id| MessageId::parse(id)).collect();
-        let position = |id: &MessageId| (Partition::new(id.partition), Seq::new(id.sequence));
-        let (partition, seq) = position(children.first()?);
+        let catalog = self.catalog();
+        let position = |id: &String| catalog.lineage.read_id(MessageId::parse(id)?.0).map(|it| (it.partition, it.seq));
+        let jobs: Vec<_> = parent.children.iter().map(position).collect::<Option<_>>()?;
+        let (partition, seq) = *jobs.first()?;
 
         let group = Some(QUEUE_GROUP.to_owned());
         let of = JobAddress { topic: stall.task.clone(), group, partition, seq, incarnation: Some(stall.topic) };
-        let query = queries::EndedJobs { of, jobs: children.iter().map(position).collect(), waits: false };
+        let query = queries::EndedJobs { of, jobs: jobs.clone(), waits: false };
         let ended = BTreeSet::from_iter(self.run_query(query).await.result.ok()?.found);
-        let child = children.iter().find(|child| !ended.contains(&position(child)))?;
+        let (child, _) = parent.children.iter().zip(jobs).find(|(_, job)| !ended.contains(job))?;
 
         let WaitingParent { id, waited_s, .. } = parent;
         let Stall { task, cause, .. } = stall;

@@ -4,6 +4,7 @@ use std::future::poll_fn;
 use std::pin::pin;
 use std::sync::Arc;
 use std::task::Poll;
+use std::time::UNIX_EPOCH;
 
 use bytes::{Bytes, BytesMut};
 use mortarmq_calls::refusal::unexpected_response;
@@ -139,6 +140,7 @@ impl Queue {
             let call = Call::Publish(self.validated_run(topic, &listing, publish, bodies).await?);
             let reply = self.call(call, Outcome::Unknown).await;
             let CallResponse::Published(messages) = reply.result? else { return Err(unexpected_response()) };
+            self.confirm_ids(listing.id).await?;
             Ok(Stored { position: reply.position, topic: listing.id, topic_name: topic.to_owned(), messages })
         };
         match self.with_listing(topic, attempt).await {
@@ -242,6 +244,7 @@ impl Queue {
                 // The credential may have been revoked during the wait.
                 let unsent = Unsent { queue: self, received: Some(received) };
                 self.refresh(caller).await?.require(Action::Consume, topic)?;
+                self.confirm_ids(listing.id).await?;
                 let (received, now) = (unsent.keep(), self.backend.now());
                 // Failure rule 7: this process may have been paused since the node handed the messages over.
                 if lease_ms == Some(0) || received.messages.iter().all(|message| now < message.send_before) {
@@ -273,6 +276,11 @@ impl Queue {
     ) -> Result<(Position, Vec<Settlement>), Failure> {
         caller.require(Action::Consume, topic)?;
         check_group(group)?;
+        for (_, kind) in items {
+            if let SettleKind::Postpone { delay_ms } = kind {
+                check_delay(*delay_ms)?;
+            }
+        }
         // A leader of 0.5.0 would fail to decode these, or store them as values that it cannot read.
         if items.iter().any(|(_, kind)| kind.apply_version() >= Rule::SavesDropAndPage.version()) {
             self.require(Rule::SavesDropAndPage)?;
@@ -359,7 +367,9 @@ impl Queue {
             .await
             .result
         {
-            Ok(view) => view.messages.into_iter().find(|message| message.sequence == seq.get()),
+            Ok(view) => {
+                view.messages.into_iter().find(|message| message.sequence == seq.get() && !message.is_past_retention)
+            }
             Err(failure) if failure.code == ErrorCode::Internal => None,
             Err(failure) => return Err(failure),
         };
@@ -451,7 +461,33 @@ pub(crate) fn sizes(body: &RecordBody<'_>) -> RecordSizes {
     RecordSizes { payload_bytes: narrow(body.payload_len()), value_bytes: narrow(body.value().len()) }
 }
 
+/// Refuses the times with which a message would be confirmed, and then never delivered.
 pub(crate) fn check_times(times: Times) -> Result<(), Failure> {
+    check_time_ranges(times)?;
+
+    let Times { delay_ms, ttl_ms } = times;
+    if (1..=delay_ms).contains(&ttl_ms) {
+        let text = format!(
+            "ttl_ms counts from the publish, so {ttl_ms} would end before the delay of {delay_ms}; add the delay to it"
+        );
+        return Err(Failure::new(ErrorCode::MalformedPayload, text));
+    }
+    check_delay(delay_ms)
+}
+
+/// Refuses a timestamp in place of a delay.
+pub(crate) fn check_delay(delay_ms: u64) -> Result<(), Failure> {
+    let is_near_now =
+        || UNIX_EPOCH.elapsed().is_ok_and(|now| now.as_millis().abs_diff(delay_ms.into()) < YEAR_MS.into());
+    if delay_ms > YEAR_MS && is_near_now() {
+        let text =
+            format!("delay_ms counts from now, but {delay_ms} looks like a timestamp; subtract the current time");
+        return Err(Failure::new(ErrorCode::MalformedPayload, text));
+    }
+    Ok(())
+}
+
+pub(crate) fn check_time_ranges(times: Times) -> Result<(), Failure> {
     for (field, ms) in [("delay_ms", times.delay_ms), ("ttl_ms", times.ttl_ms)] {
         if ms > AGE_MAX_MS {
             let text = format!("a delay or TTL may be at most {AGE_MAX_MS} ms (100 years); {field} is {ms}");
@@ -492,3 +528,4 @@ const BODY_FRAME_BYTES: usize = 8;
 const HEADER_FRAME_BYTES: usize = 3;
 /// A further receive with the same id cannot be repeated. Each earlier one costs it a commit.
 const ATTEMPT_ID_USES_MAX: u8 = 4;
+const YEAR_MS: u64 = 365 * 86_400_000;

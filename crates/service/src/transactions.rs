@@ -83,7 +83,10 @@ impl Queue {
             let (acks, result) = (acks.receipts.to_vec(), acks.result.map(str::to_owned));
             let start = start.cloned().map(Box::new);
             let reply = self.call(Call::Transaction { group, acks, run, result, start }, Outcome::Unknown).await;
-            Ok(Some(match reply.result? {
+            let response = reply.result?;
+            self.confirm_ids(listing.id).await?;
+
+            Ok(Some(match response {
                 CallResponse::Published(messages) => Transacted::Stored(Stored {
                     position: reply.position,
                     topic: listing.id,

@@ -6,18 +6,16 @@
 //! # Invariants
 //! 1. Every topic has exactly one listing, under its name. The topic's `schema_version` is the number of its schemas.
 //! 2. `schema_bytes` and `profile_bytes` are the total sizes of all schemas and profiles, and their limits hold.
-//! 3. `rewound` has exactly the listings with a rewind.
+//! 3. `by_id` has the same listings as `topics`.
 
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use imbl::OrdMap;
-use mortarmq_types::{Partition, Seq, TopicIncarnation, WallTime};
+use mortarmq_types::{Seq, TopicIncarnation, WallTime};
 
-use crate::effect::MessageLocation;
 use crate::exchange::Exchanges;
-use crate::lineage::{IdChange, Lineage, Rewind};
+use crate::lineage::{Lineage, Rewind};
 use crate::names::source_name;
 use crate::outcome::Refusal;
 use crate::profile::{PROFILES_BYTES_MAX, Profile};
@@ -30,7 +28,7 @@ pub struct Catalog {
     /// The exchanges and their bindings.
     pub exchanges: Exchanges,
     pub(crate) topics: OrdMap<String, Arc<Listing>>,
-    rewound: OrdMap<TopicIncarnation, Arc<Listing>>,
+    by_id: OrdMap<TopicIncarnation, Arc<Listing>>,
     pub(crate) users: OrdMap<String, Arc<StoredUser>>,
     pub(crate) schema_bytes: usize,
     pub(crate) profile_bytes: usize,
@@ -57,6 +55,9 @@ pub struct Listing {
     /// The restores of its shard alone, oldest first, from apply version 4 on.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub rewinds: Vec<Rewind>,
+    /// The last sequence of each partition that has plain [job ids](crate::job_ids). `None` while all of them are plain.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub sealed_after: Option<Vec<Seq>>,
     /// Whether it has only the incarnation, because the node has yet to reach the topic's shard. No shard stores such a listing.
     #[serde(skip)]
     pub is_placeholder: bool,
@@ -82,6 +83,12 @@ impl Catalog {
         self.topics.get(name)
     }
 
+    /// The topic with this incarnation.
+    #[must_use]
+    pub fn listing_of(&self, topic: TopicIncarnation) -> Option<&Arc<Listing>> {
+        self.by_id.get(&topic)
+    }
+
     /// The owner of a topic. A dead-letter topic has that of its source.
     #[must_use]
     pub fn owner(&self, name: &str) -> Option<&str> {
@@ -98,44 +105,6 @@ impl Catalog {
     #[must_use]
     pub fn is_of_task(&self, name: &str) -> bool {
         self.topic(source_name(name).unwrap_or(name)).is_some_and(|listing| listing.is_task)
-    }
-
-    /// The cluster id in a message's job id; `None` before apply version 3.
-    #[must_use]
-    pub fn issuer_of(&self, message: MessageLocation) -> Option<[u8; 16]> {
-        self.issuers_of(message).next()
-    }
-
-    /// The same, and then the ids of the clusters that the message was restored into, which also name no other message.
-    pub fn issuers_of(&self, message: MessageLocation) -> impl Iterator<Item = [u8; 16]> {
-        let rewinds = self.rewound.get(&message.topic).map_or(&[][..], |listing| &listing.rewinds);
-        self.lineage.holders_of(message).map(move |cluster_id| Rewind::salted(rewinds, message, cluster_id))
-    }
-
-    /// The points at which [`Self::issuer_of`] changes in a partition, ascending. Before the first, the issuer is this cluster.
-    #[must_use]
-    pub fn id_changes(&self, topic: TopicIncarnation, partition: Partition) -> Vec<IdChange> {
-        let rewinds = self.rewound.get(&topic).into_iter().flat_map(|listing| &listing.rewinds);
-        let restores = self.lineage.0.iter().filter_map(|generation| generation.last_seqs.get(&topic));
-
-        let mut starts = BTreeSet::from([Seq::FIRST]);
-        for last_seqs in rewinds.map(|rewind| &rewind.last_seqs).chain(restores) {
-            starts.extend(last_seqs.get(partition.index()).map(|last| last.next()));
-        }
-
-        let mut changes = Vec::new();
-        let mut previous = self.lineage.cluster_id();
-        for seq in starts {
-            let Some(issuer) = self.issuer_of(MessageLocation { topic, partition, seq }) else { break };
-            if previous.replace(issuer) != Some(issuer) {
-                changes.push(IdChange {
-                    partition,
-                    first_seq: seq,
-                    prefix: (u128::from_be_bytes(issuer) >> 96) as u32,
-                });
-            }
-        }
-        changes
     }
 
     /// The user with exactly this name.
@@ -171,7 +140,7 @@ impl Catalog {
     pub fn with_topics_of(&self, other: &Self) -> Self {
         Self {
             topics: other.topics.clone(),
-            rewound: other.rewound.clone(),
+            by_id: other.by_id.clone(),
             schema_bytes: other.schema_bytes,
             profile_bytes: other.profile_bytes,
             ..self.clone()
@@ -185,9 +154,7 @@ impl Catalog {
         if let Some(listing) = listing {
             self.schema_bytes += listing.schema_bytes();
             self.profile_bytes += listing.profile.bytes();
-            if !listing.rewinds.is_empty() {
-                self.rewound.insert(listing.id, Arc::clone(&listing));
-            }
+            self.by_id.insert(listing.id, Arc::clone(&listing));
             self.topics.insert(name, listing);
         }
     }
@@ -198,7 +165,7 @@ impl Catalog {
 
     pub(crate) fn unlist(&mut self, name: &str) {
         let Some(listing) = self.topics.remove(name) else { return };
-        self.rewound.remove(&listing.id);
+        self.by_id.remove(&listing.id);
         self.schema_bytes -= listing.schema_bytes();
         self.profile_bytes -= listing.profile.bytes();
     }
@@ -211,10 +178,11 @@ impl Catalog {
         };
     }
 
-    /// Asserts invariants 2 and 3.
+    /// Asserts invariants 2 and 3, and that a shard with a key has sealed every topic.
     pub(crate) fn check(&self) {
-        let rewound = self.topics.values().filter(|listing| !listing.rewinds.is_empty());
-        assert_eq!(self.rewound.len(), rewound.count(), "catalog invariant 3");
+        assert_eq!(self.by_id.len(), self.topics.len(), "catalog invariant 3");
+        let are_sealed = || self.topics.values().all(|listing| listing.sealed_after.is_some());
+        assert!(self.lineage.id_key().is_none() || are_sealed(), "job ids, invariant 1");
 
         let bytes: usize = self.topics.values().map(|listing| listing.schema_bytes()).sum();
         assert_eq!(self.schema_bytes, bytes, "catalog invariant 2");

@@ -8,7 +8,7 @@
 //! [`ledger`] and [`link_event`] (history for traces), [`catalog`] (owners, schemas and users), [`profile`] and [`move_task`]
 //! (the parts of a queue that SQS clients need), [`exchange`] (routing), [`family`] (moves between shards),
 //! [`nodes`] (the node table), [`placement`] (the shards and their topics), [`overview`] (what other nodes mirror),
-//! [`lineage`] (identifiers across restores), [`rule`] (behavior that depends on the apply version).
+//! [`job_ids`], [`lineage`] (identifiers across restores), [`rule`] (behavior that depends on the apply version).
 
 #![warn(clippy::print_stdout, clippy::print_stderr)]
 
@@ -24,6 +24,7 @@ pub mod exchange;
 pub mod family;
 pub mod forwarding;
 pub mod idempotency;
+pub mod job_ids;
 pub mod ledger;
 pub mod lineage;
 pub mod link_event;

@@ -8,9 +8,10 @@
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
-use mortarmq_types::{CommitIndex, DeliveryId, Partition, Seq, TopicIncarnation};
+use mortarmq_types::{CommitIndex, DeliveryId, Seq, TopicIncarnation};
 
 use crate::effect::MessageLocation;
+use crate::job_ids::IdKey;
 use crate::placement::NUMBER_MAX;
 
 /// The clusters that have held the data, oldest first. The last one is this cluster.
@@ -30,6 +31,9 @@ pub(crate) struct Generation {
     /// After a restore of several shards, `last_delivery` is the highest of them all, and this has that of each topic's own shard.
     /// The restore undid the topic's deliveries between the two.
     pub(crate) last_deliveries: BTreeMap<TopicIncarnation, DeliveryId>,
+    /// The key of the job ids, if this cluster has chosen it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) id_key: Option<IdKey>,
 }
 
 /// A restore of one shard in a running cluster, which gives the sequences of a topic's lost messages to new ones.
@@ -41,23 +45,10 @@ pub struct Rewind {
     pub(crate) last_seqs: Vec<Seq>,
 }
 
-/// The point in a partition from which job ids start differently, because of a restore.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize)]
-pub struct IdChange {
-    pub partition: Partition,
-    pub first_seq: Seq,
-    /// The first 32 bits of the ids.
-    pub prefix: u32,
-}
-
 impl Rewind {
-    /// Changes a cluster id to the one in the id of a message, given all rewinds of its topic, oldest first.
-    pub(crate) fn salted(rewinds: &[Self], message: MessageLocation, cluster_id: [u8; 16]) -> [u8; 16] {
-        let latest = rewinds
-            .iter()
-            .rfind(|rewind| rewind.last_seqs.get(message.partition.index()).is_none_or(|last| *last < message.seq));
-        let salt = latest.map_or(0, |rewind| u128::from(rewind.salt) << 96);
-        (u128::from_be_bytes(cluster_id) ^ salt).to_be_bytes()
+    /// The salt in the id of a message, given all rewinds of its topic, oldest first.
+    pub(crate) fn salt_of(rewinds: &[Self], message: MessageLocation) -> u32 {
+        rewinds.iter().rfind(|rewind| is_after(&rewind.last_seqs, message)).map_or(0, |rewind| rewind.salt)
     }
 }
 
@@ -66,6 +57,12 @@ impl Lineage {
     #[must_use]
     pub fn cluster_id(&self) -> Option<[u8; 16]> {
         self.0.last().map(|generation| generation.cluster_id)
+    }
+
+    /// The key of the job ids. It is set together with apply version 6.
+    #[must_use]
+    pub fn id_key(&self) -> Option<IdKey> {
+        self.0.iter().find_map(|generation| generation.id_key)
     }
 
     /// Whether a cluster has held the data.
@@ -122,14 +119,17 @@ impl Lineage {
 
     /// Whether a snapshot can hold it, as it must if it arrives in a command (P11).
     pub(crate) fn is_valid(&self) -> bool {
-        self.0.iter().all(|generation| {
-            let Generation { commit_index, last_delivery, last_topic, last_seqs, last_deliveries, .. } = generation;
-            let mut topics = last_seqs.keys().chain(last_deliveries.keys());
+        let keys = self.0.iter().filter_map(|generation| generation.id_key).count();
 
-            (1..NUMBER_MAX).contains(&commit_index.get())
-                && last_delivery.get().max(last_topic.get()) < NUMBER_MAX
-                && topics.all(|topic| topic.get() > 0 && topic <= last_topic)
-        })
+        keys <= 1
+            && self.0.iter().all(|generation| {
+                let Generation { commit_index, last_delivery, last_topic, last_seqs, last_deliveries, .. } = generation;
+                let mut topics = last_seqs.keys().chain(last_deliveries.keys());
+
+                (1..NUMBER_MAX).contains(&commit_index.get())
+                    && last_delivery.get().max(last_topic.get()) < NUMBER_MAX
+                    && topics.all(|topic| topic.get() > 0 && topic <= last_topic)
+            })
     }
 
     fn was_undone(&self, topic: TopicIncarnation, id: DeliveryId) -> bool {
@@ -151,12 +151,17 @@ impl Generation {
     }
 
     /// Whether this generation began before the message was stored.
-    fn precedes(&self, MessageLocation { topic, partition, seq }: MessageLocation) -> bool {
-        match self.last_seqs.get(&topic) {
-            Some(last_seqs) => last_seqs.get(partition.index()).is_none_or(|last| *last < seq),
-            None => self.last_topic < topic,
+    fn precedes(&self, message: MessageLocation) -> bool {
+        match self.last_seqs.get(&message.topic) {
+            Some(last_seqs) => is_after(last_seqs, message),
+            None => self.last_topic < message.topic,
         }
     }
+}
+
+/// Whether a message was stored after the partitions of its topic had these last sequences.
+pub(crate) fn is_after(last_seqs: &[Seq], message: MessageLocation) -> bool {
+    last_seqs.get(message.partition.index()).is_none_or(|last| *last < message.seq)
 }
 
 /// Delivery ids stay exact as JavaScript numbers for thousands of successive restores.

@@ -136,6 +136,13 @@ pub fn open_record(bytes: &Bytes) -> Result<Record, RecordError> {
 }
 
 impl Record {
+    /// A record without a producer, key or value.
+    #[must_use]
+    pub const fn empty() -> Self {
+        let body = Bytes::from_static(&[0; 6]);
+        Self { producer_id: ProducerId::ZERO, producer_seq: ProducerSeq::ZERO, has_headers: false, body }
+    }
+
     /// Assembles a record that another node has verified.
     #[must_use]
     pub const fn from_verified(

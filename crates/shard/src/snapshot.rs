@@ -39,6 +39,7 @@ pub mod forwarding;
 pub mod group;
 pub mod head;
 pub mod image;
+pub mod job_ids;
 pub mod limits;
 pub mod lineage;
 pub mod links;
@@ -196,6 +197,7 @@ impl StateSnapshot {
             families::put_ties(out, &self.ties);
             families::put_reserved(out, &self.dead_letter_ids);
             section::put(out, Section::Lineage, |out| lineage::put(out, &self.catalog.lineage));
+            job_ids::put(out, &self.catalog);
             placement::put(out, self);
             families::put_moves(out, &self.moves, version);
         }
@@ -271,9 +273,8 @@ fn take_state(reader: &mut Reader, tables: &mut Tables, unchanged: &mut Unchange
         topic::parents::take(reader, &mut state)?;
         families::take_ties(reader, &mut state)?;
         families::take_reserved(reader, &mut state)?;
-        let mut body = reader.section(Section::Lineage)?;
-        Arc::make_mut(&mut state.catalog).lineage = Arc::new(lineage::take(&mut body, &state)?);
-        body.finish()?;
+        lineage::take(reader, &mut state)?;
+        job_ids::take(reader, &mut state)?;
     }
     Ok(state)
 }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use axum::http::request::Parts;
-use mortarmq_admin_api::{MessageId, UuidText};
+use mortarmq_admin_api::UuidText;
 use mortarmq_service::Queue;
 use mortarmq_shard::MessageLocation;
 
@@ -35,9 +35,6 @@ pub struct Options {
 
 /// The process that hosts the API. No method waits.
 pub trait Process: Send + Sync + 'static {
-    /// The cluster's id.
-    fn cluster_id(&self) -> [u8; 16];
-
     /// Whether the listener requires TLS.
     fn has_tls(&self) -> bool;
 
@@ -71,7 +68,6 @@ impl Api {
 
     pub(crate) fn message_id(&self, message: MessageLocation) -> UuidText {
         let MessageLocation { topic, partition, seq } = message;
-        let cluster_id = self.queue.catalog().issuer_of(message).unwrap_or_else(|| self.process.cluster_id());
-        MessageId::new(cluster_id, topic.get(), partition.get(), seq.get()).text()
+        self.queue.job_ids(topic)(partition, seq).text()
     }
 }

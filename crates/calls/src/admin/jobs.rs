@@ -20,6 +20,14 @@ pub struct JobAddress {
     pub incarnation: Option<TopicIncarnation>,
 }
 
+impl JobAddress {
+    /// For the address in a client's request: whether the client has named the job by its id, and not by its position.
+    #[must_use]
+    pub const fn is_from_id(&self) -> bool {
+        self.incarnation.is_some()
+    }
+}
+
 /// The jobs that a list holds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize)]
 pub enum JobFilter {

@@ -1,8 +1,9 @@
 //! The query results that are not bodies of the admin API, because each protocol presents them in its own way.
 
 use bytes::Bytes;
-use mortarmq_admin_api::{self as api, DeadLetterInfo, ExchangeView, TopicSummary};
+use mortarmq_admin_api::{self as api, DeadLetterInfo, ExchangeView, TopicSummary, TraceView};
 use mortarmq_shard::exchange::{ExchangeDefinition, ExchangeSettings, ExchangeType};
+use mortarmq_shard::ledger::DeathDetail;
 use mortarmq_shard::record::Record;
 #[cfg(doc)]
 use mortarmq_shard::state::queues::QueueCounts;
@@ -73,6 +74,18 @@ pub struct PeekedMessage {
     pub value: Bytes,
     /// Names and values of the headers.
     pub headers: Vec<(Bytes, Bytes)>,
+    /// Whether it is empty because its job's retention is over. It stays in the page, since an empty page marks the end.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_past_retention: bool,
+}
+
+impl PeekedMessage {
+    /// Removes everything that its producer has written.
+    pub fn withhold(&mut self) {
+        (self.key, self.value, self.headers) = Default::default();
+        self.record = Record::empty();
+        self.is_past_retention = true;
+    }
 }
 
 /// The dead letters of one partition, starting at the requested sequence.
@@ -108,4 +121,15 @@ pub fn exchange_view(definition: &ExchangeDefinition) -> ExchangeView {
     let name = definition.name.clone();
     let owner = definition.owner.clone();
     ExchangeView { name, kind, alternate, internal, auto_delete, delay_header, owner, ..ExchangeView::default() }
+}
+
+/// Removes the consumers' error texts from a trace. They often quote the message.
+pub fn remove_error_texts(trace: &mut TraceView) {
+    for event in &mut trace.events {
+        match event.stage.as_str() {
+            "lease_ended" => event.detail.clear(),
+            "dead" => DeathDetail::remove_error(&mut event.detail),
+            _ => {}
+        }
+    }
 }

@@ -11,7 +11,7 @@ import { JOB_ID, jobUrl, messageUrl, topicUrl } from "../lib/urls.js";
 /** @import { TopicView } from "#api" */
 
 const MALFORMED =
-  "This is not a job id. Paste the whole id that the publish returned, such as 5f3a9c1e-0000-8001-8000-00000000002a.";
+  "This is not a job id. Paste the whole id that the publish returned, such as 5f0c9a1e-73b2-8d41-96e0-c4a81f27b935.";
 
 /** @returns {void} */
 export function findDialog() {

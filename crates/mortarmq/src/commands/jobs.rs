@@ -32,7 +32,7 @@ use crate::values::period;
 #[derive(Debug, clap::Subcommand)]
 #[command(after_help = "Examples:\n  \
     mortarmq jobs list --state dead\n  \
-    mortarmq jobs status 5f0c9a1e-0000-8003-8000-000000000029\n  \
+    mortarmq jobs status 5f0c9a1e-73b2-8d41-96e0-c4a81f27b935\n  \
     mortarmq jobs cancel orders 0 --offset 40")]
 pub(crate) enum Command {
     /// Show a job's state, arguments and progress, and why it has not run
@@ -44,7 +44,7 @@ pub(crate) enum Command {
     /// Wait for a job to end, and print its result as JSON
     ///
     /// Fails with the job's last error unless it is done.
-    #[command(after_help = "Examples:\n  mortarmq jobs result 5f0c9a1e-0000-8003-8000-000000000029 --timeout 30s")]
+    #[command(after_help = "Examples:\n  mortarmq jobs result 5f0c9a1e-73b2-8d41-96e0-c4a81f27b935 --timeout 30s")]
     Result {
         /// Fail if the job has not ended after this long
         #[arg(long, value_name = "DURATION", value_parser = period)]
@@ -89,7 +89,7 @@ pub(crate) enum Command {
     /// Run a dead job again, with new attempts
     ///
     /// Takes up to 1,000 ids.
-    #[command(after_help = "Examples:\n  mortarmq jobs retry 5f0c9a1e-0000-8003-8000-000000000029\n  \
+    #[command(after_help = "Examples:\n  mortarmq jobs retry 5f0c9a1e-73b2-8d41-96e0-c4a81f27b935\n  \
         mortarmq jobs retry orders 0 41 --from-step charge")]
     Retry {
         /// Run this saved step and all later ones again

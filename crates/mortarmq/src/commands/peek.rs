@@ -64,6 +64,9 @@ pub(crate) fn run(args: &Args) -> Result<(), Failure> {
             while let messages @ [_, ..] = &page(&admin, &args.topic, partition, *from)?[..] {
                 for message in messages {
                     *from = (*from).max(message.sequence.saturating_add(1));
+                    if message.past_retention {
+                        continue;
+                    }
                     output.push_with_id(row(message)?, shows_id.then(|| Cell::text(message.id.as_deref())))?;
                     left -= 1;
                     if left == 0 {

@@ -1,19 +1,18 @@
 //! `pub TOPIC VALUE`: publishes in order, pipelined, and retries each message under its sequence number.
 
 mod exchange;
-mod ids;
 mod source;
 
 use std::io::IsTerminal as _;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use mortarmq_client::{Client, ErrorCode, Message, Producer, ProducerOptions, Receipt};
+use mortarmq_admin_api::MessageId;
+use mortarmq_client::{Client, ClientOptions, ErrorCode, Message, Producer, ProducerOptions, Receipt};
 use mortarmq_text::units;
 use tokio::sync::{OwnedSemaphorePermit, mpsc};
 use tokio::time::Instant;
 
-use self::ids::JobIds;
 use self::source::{Item, Source};
 use crate::admin::DEFAULT_ADMIN;
 use crate::errors::Failure;
@@ -166,12 +165,9 @@ pub(crate) fn run(args: Args) -> Result<(), Failure> {
 }
 
 async fn publish(args: &Args, source: Source) -> Result<(), Failure> {
-    let client = patiently(args.timeout, args.server.connect()).await??;
     let shows_id = args.show_id || args.json || std::io::stdout().is_terminal();
-    let ids = match shows_id {
-        true => patiently(args.timeout, JobIds::fetch(&client, &args.server, args.topic())).await?,
-        false => None,
-    };
+    let options = ClientOptions { job_ids: shows_id, ..ClientOptions::default() };
+    let client = patiently(args.timeout, args.server.connect_with(options)).await??;
 
     let options = ProducerOptions { max_outstanding: MAX_OUTSTANDING, partition: args.partition, producer_id: None };
     let opened = match args.priority {
@@ -195,9 +191,6 @@ async fn publish(args: &Args, source: Source) -> Result<(), Failure> {
         }
         Err(error) => return Err(session::failure(&error)),
     };
-    if args.show_id && ids.is_none() {
-        warn("the broker did not report its cluster id, so the job ids are missing");
-    }
 
     let (receipts, in_flight) = mpsc::channel(MAX_OUTSTANDING);
     let mut rows = Rows::streamed(&["partition", "sequence", "id"], RowArgs { json: args.json, header: false })
@@ -206,7 +199,7 @@ async fn publish(args: &Args, source: Source) -> Result<(), Failure> {
     let mut tally = Tally::default();
     // A failure of the sender must not cancel the wait for the messages in flight.
     let sending = async { Ok(send_all(&producer, args, source.start(), receipts).await) };
-    let ended = tokio::try_join!(sending, confirm_all(&client, args, ids, in_flight, &mut rows, &mut tally));
+    let ended = tokio::try_join!(sending, confirm_all(&client, args, in_flight, &mut rows, &mut tally));
     tally.finish(args, rows, ended.and_then(|(sent, ())| sent))
 }
 
@@ -215,22 +208,24 @@ async fn publish(args: &Args, source: Source) -> Result<(), Failure> {
 async fn confirm_all(
     client: &Client,
     args: &Args,
-    mut ids: Option<JobIds>,
     mut in_flight: mpsc::Receiver<InFlight>,
     rows: &mut Rows,
     tally: &mut Tally,
 ) -> Result<(), Failure> {
     let progress = Progress::beside_rows("messages", (!args.lines).then_some(args.count()));
     let mut first_error = None;
+    let lacks_ids = std::sync::Once::new();
     while let Some((number, receipt, _memory)) = in_flight.recv().await {
         match patiently(args.timeout, receipt).await.map_err(|failure| args.at(number, failure))? {
             Ok(published) => {
                 tally.count(args, published.deduplicated);
                 progress.bar().inc(1);
-                let id = match &mut ids {
-                    Some(ids) => Cell::Text(ids.of(client, &published).await),
-                    None => Cell::Absent,
-                };
+                let id = published.job_id.map(|id| MessageId(u128::from_be_bytes(id)).to_string());
+                if args.show_id && id.is_none() {
+                    lacks_ids
+                        .call_once(|| warn("the job ids are missing, because the cluster's upgrade is not finished"));
+                }
+                let id = id.map_or(Cell::Absent, Cell::Text);
                 rows.push(vec![Cell::Number(published.partition.get().into()), Cell::Number(published.seq.get()), id])?;
             }
             Err(error) => {

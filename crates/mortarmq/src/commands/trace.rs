@@ -22,7 +22,7 @@ use crate::output::{Cell, RowArgs, Rows, note, note_wait, one_line, utc};
 /// A job id or an SQS MessageId identifies a message by itself. For a dead letter, a MessageId names the original in the source queue.
 #[derive(Debug, clap::Args)]
 #[command(
-    after_help = "Examples:\n  mortarmq trace orders 0 41\n  mortarmq trace 5f0c9a1e-0000-8003-8000-000000000029"
+    after_help = "Examples:\n  mortarmq trace orders 0 41\n  mortarmq trace 5f0c9a1e-73b2-8d41-96e0-c4a81f27b935"
 )]
 pub(crate) struct Args {
     /// Topic name, or a job id or SQS MessageId without further arguments
@@ -81,33 +81,16 @@ pub(crate) fn run(args: &Args) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Finds the message that has an SQS `MessageId`.
+/// Finds the message that has a job id.
 fn locate(admin: &Admin, text: &str) -> Result<MessageLocation, Failure> {
-    let Some(id) = MessageId::parse(text) else {
+    if MessageId::parse(text).is_none() {
         let what = format!("{text:?} is not a job id or an SQS MessageId from MortarMQ");
         return Err(Failure::arguments(
             what,
             "to name a topic, add the partition and the sequence: trace TOPIC PARTITION SEQ",
         ));
-    };
-
-    let mut topics = admin.topics()?.into_iter();
-    let Some(topic) = topics.find(|topic| u64::from_str_radix(&topic.id, 16).is_ok_and(|topic| id.is_in_topic(topic)))
-    else {
-        return Err(Failure::refused(
-            "the queue of this message has been deleted, or you have no grant on it",
-            "check the MessageId, the broker's address and the token",
-        ));
-    };
-
-    let stored_id = fetch(admin, &topic.name, id.partition, id.sequence)?.message_id;
-    if stored_id.is_some_and(|stored| !stored.eq_ignore_ascii_case(text)) {
-        return Err(Failure::refused(
-            "this MessageId is from another cluster, or a restore undid its message",
-            "check the MessageId and the broker's address",
-        ));
     }
-    Ok(MessageLocation { topic: topic.name, partition: id.partition, sequence: id.sequence })
+    admin.get(Route { path: &["v1", "jobs", text, "position"], query: &[] })
 }
 
 /// Adds the trace of a copy or original in `topic` to the trace of the message at `start`, in log order.

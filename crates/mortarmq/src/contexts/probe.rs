@@ -26,8 +26,7 @@ pub(super) fn server(address: &str, tls: &TlsArgs) -> Result<Option<u128>, Failu
     session::block_on(identify_server(address, tls)).map(Some)
 }
 
-/// As [`server`], within a runtime.
-pub(crate) async fn identify_server(address: &str, tls: &TlsArgs) -> Result<u128, Failure> {
+async fn identify_server(address: &str, tls: &TlsArgs) -> Result<u128, Failure> {
     let result = tokio::time::timeout(TIMEOUT, identify(address, tls.options()?)).await;
     result.unwrap_or_else(|_| Err("timed out".into())).map_err(|error| {
         Failure::unreachable(format!("cannot reach a broker at {address}: {error}"), "check the address")

@@ -161,7 +161,7 @@ fn p7_trace_accepts_a_message_id() {
     assert_eq!(broker.rows(&["trace", id]), broker.rows(&["trace", "jobs", "0", "2"]));
     call(&broker, "DeleteQueue", json!({"QueueUrl": "jobs"}));
     call(&broker, "CreateQueue", json!({"QueueName": "jobs"}));
-    assert!(broker.run(&["trace", id]).stderr.contains("has been deleted"));
+    assert!(broker.run(&["trace", id]).stderr.contains("its topic was deleted"));
     assert_eq!(broker.run(&["trace", "jobs"]).code, Some(2));
 }
 

@@ -28,6 +28,7 @@ pub(crate) fn connect(session: &mut Session, connect: &Connect<'_>) -> Result<()
     session.registration.identify(caller.rights.name(), || connect.client_name);
 
     session.stage = Stage::Open;
+    session.wants_job_ids = connect.wants_job_ids;
     session.pipeline.ping();
     session.outstanding.push(Op::Connect.number(), 0);
     Ok(())

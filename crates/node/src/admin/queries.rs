@@ -6,7 +6,7 @@ use mortarmq_calls::{Failure, PeekView, PeekedMessage, QueryResponse};
 use mortarmq_shard::exchange::ExchangeId;
 use mortarmq_shard::names::dead_letter_name;
 use mortarmq_shard::record::open_record;
-use mortarmq_shard::{State, Topic};
+use mortarmq_shard::{MessageLocation, Topic};
 use mortarmq_types::{NodeId, Partition, Position, Seq, TopicIncarnation, mutant};
 use mortarmq_wire::{ErrorCode, RecordBody};
 
@@ -16,7 +16,7 @@ use crate::admin::traces::trace_response;
 use crate::api::output::{ReadJob, ReadResult};
 use crate::api::views::shards;
 use crate::api::views::{dead_letters, exchanges, links, stats, trace};
-use crate::base::Freshness;
+use crate::base::{Base, Freshness};
 use crate::cluster::peers::quorum_state;
 use crate::consume::Consumers;
 use crate::dead_letters::staying;
@@ -70,7 +70,7 @@ impl Admin {
             ReadResult::Records(records) => {
                 let found = records.into_iter().map(Stored::from);
                 let messages = found.filter_map(|stored| peeked(reading.partition, &stored)).collect();
-                Ok(messages_response(engine.base.state(), &reading, messages))
+                Ok(messages_response(&engine.base, &reading, messages))
             }
             ReadResult::Trace { record, ledger } => trace_response(engine, consumers, &reading, record, ledger),
             ReadResult::Saved(saved) => saved.and_then(|saved| saved_response(engine, &reading, saved)).map(Into::into),
@@ -143,7 +143,7 @@ impl Admin {
             reading.name = dead_letter_name(&reading.name);
             match state.dead_letters_of(reading.topic) {
                 Some(dead) => reading.topic = dead,
-                None => return Ok(Some(messages_response(state, &reading, Vec::new()))),
+                None => return Ok(Some(messages_response(&engine.base, &reading, Vec::new()))),
             }
         }
 
@@ -162,7 +162,7 @@ impl Admin {
                 messages.extend(peeked(partition, stored));
                 seq = seq.next();
             }
-            return Ok(Some(messages_response(state, &reading, messages)));
+            return Ok(Some(messages_response(&engine.base, &reading, messages)));
         }
         let (from, to) = (range.start, end.min(in_memory));
         let needed = engine.reads.recent().needed_ticket(topic, partition);
@@ -172,9 +172,17 @@ impl Admin {
     }
 }
 
-fn messages_response(state: &State, reading: &PendingRead, mut messages: Vec<PeekedMessage>) -> QueryResponse {
+fn messages_response(base: &Base, reading: &PendingRead, mut messages: Vec<PeekedMessage>) -> QueryResponse {
+    let state = base.state();
     for message in &mut messages {
-        message.id = trace::message_id(state, reading.topic, reading.partition, Seq::new(message.sequence));
+        let (topic, partition, seq) = (reading.topic, reading.partition, Seq::new(message.sequence));
+        message.id = trace::message_id(state, topic, partition, seq);
+
+        if matches!(reading.kind, ResponseKind::Messages)
+            && state.is_past_retention(MessageLocation { topic, partition, seq }, base.time())
+        {
+            message.withhold();
+        }
     }
 
     let name = reading.name.clone();
@@ -230,5 +238,6 @@ fn peeked(partition: Partition, stored: &Stored) -> Option<PeekedMessage> {
         value: slice(body.value()),
         headers,
         record,
+        is_past_retention: false,
     })
 }

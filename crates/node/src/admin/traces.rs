@@ -1,6 +1,7 @@
 //! Traces: the history of one message, read from its record and the ledger.
 
 use mortarmq_admin_api::{MessageLocation, TraceEvent, TraceView, link_name};
+use mortarmq_calls::remove_error_texts;
 use mortarmq_calls::{Failure, QueryResponse, member_text};
 use mortarmq_shard::State;
 use mortarmq_shard::ledger::{JobResult, LedgerEvent, LedgerKind};
@@ -88,6 +89,9 @@ pub(super) fn trace_response(
 
     let mut view = TraceView { events, standing: status, message_id, due_at_ms: None };
     add_due_times(&engine.base, &mut view, location);
+    if engine.base.state().is_past_retention(location, engine.base.time()) {
+        remove_error_texts(&mut view);
+    }
     Ok(QueryResponse::Trace(view))
 }
 

@@ -5,7 +5,7 @@
 //! # Source
 //! Failure rule 4; docs/internals/membership.md.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use mortarmq_calls::Failure;
@@ -24,6 +24,8 @@ pub struct PeerFindings {
     pub foreign: BTreeMap<NodeId, ForeignPeer>,
     /// The failure zone, if any, of this node and of each peer that has reported since this process started.
     pub zones: Arc<BTreeMap<NodeId, Option<String>>>,
+    /// The peers that have not reported the release of this node, or a later one.
+    pub behind: BTreeSet<NodeId>,
     /// The disk of this node and of each peer, as last reported. Reports come once a second.
     pub disks: Arc<BTreeMap<NodeId, NodeDisk>>,
 }

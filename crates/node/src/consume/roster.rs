@@ -16,7 +16,6 @@ use super::heartbeats::LIFETIME_MS;
 /// The live task workers that have a task in this shard.
 #[derive(Debug, Default)]
 pub(crate) struct Roster {
-    /// By the id of their run.
     /// By credential and id, so that nobody can replace the worker of another.
     workers: BTreeMap<(String, String), LiveWorker>,
     task_count: usize,

@@ -14,7 +14,7 @@ use mortarmq_shard::command::FamilyCommand;
 use std::collections::BTreeMap;
 
 use mortarmq_replica::{CatchUpBody, Snapshot};
-use mortarmq_shard::{APPLY_VERSION_MIN, Command, Defaults, Shard};
+use mortarmq_shard::{APPLY_VERSION_MIN, Command, Defaults, NodeStatus, Shard};
 use mortarmq_types::{MonotonicTime, NodeId};
 
 use crate::api::config::{NodeConfig, Now, node_of};
@@ -66,17 +66,17 @@ impl ApplyVersions {
         let has_waited = engine.base.is_ready() && now.monotonic.since_ms(ready_since) >= REPORT_TTL_MS;
         let of_silent = has_waited.then_some(APPLY_VERSION_MIN);
         let others = || engine.base.replica.members().ids().filter(|member| *member != engine.base.replica.id());
-        let of_all = others().try_fold(engine.base.config.apply_version_max, |least, member| {
+        let of_all = others().try_fold(highest_of_hosts(&engine.base), |least, member| {
             Some(least.min(self.supported_by(now, member).or(of_silent)?))
         });
         if let Some(version) = of_all.filter(|version| *version > active_version(&engine.base.shard)) {
             self.not_before = now.monotonic.after_ms(RETRY_MS);
             engine.writes.add_command(&Command::RaiseApplyVersion { version }, WaiterKind::Nobody);
-            // In the same batch, so that every receipt of this version is salted.
-            if let Some(command) = engine.base.config.cluster_id.map(Command::SetClusterId)
-                && command.apply_version() <= version
-            {
-                engine.writes.add_command(&command, WaiterKind::Nobody);
+            // In the same batch, so that every receipt of this version is salted, and every job id is sealed.
+            let NodeConfig { cluster_id, new_id_key, .. } = engine.base.config;
+            let commands = cluster_id.map(|id| [Command::SetClusterId(id), Command::SetIdKey(new_id_key)]);
+            for command in commands.iter().flatten().filter(|command| command.apply_version() <= version) {
+                engine.writes.add_command(command, WaiterKind::Nobody);
             }
             if engine.base.config.shard != engine.base.state().shard_id() {
                 let command = Command::Family(Box::new(FamilyCommand::SetShardId(engine.base.config.shard)));
@@ -89,6 +89,13 @@ impl ApplyVersions {
     fn wants_later_version(&self, base: &Base, now: Now) -> bool {
         base.config.apply_version_max > active_version(&base.shard) && now.monotonic >= self.not_before
     }
+}
+
+/// The highest version that this node supports, and those that serve clients without a replica and so send no reports.
+fn highest_of_hosts(base: &Base) -> u32 {
+    let mut hosts = base.state().nodes.with_status(NodeStatus::NoReplica);
+    let own = base.config.apply_version_max;
+    if hosts.any(|node| base.findings.behind.contains(&node)) { own.min(APPLY_VERSION_MIN) } else { own }
 }
 
 /// Checks that this build supports the state's apply version.

@@ -10,16 +10,11 @@ use crate::runtime::shared::Shared;
 /// The SQS API's view of the process.
 pub(crate) struct SqsHandle {
     pub(crate) shared: Arc<Shared>,
-    pub(crate) cluster_id: [u8; 16],
     pub(crate) has_tls: bool,
     pub(crate) hosts: HostCheck,
 }
 
 impl mortarmq_sqs::Process for SqsHandle {
-    fn cluster_id(&self) -> [u8; 16] {
-        self.cluster_id
-    }
-
     fn has_tls(&self) -> bool {
         self.has_tls
     }

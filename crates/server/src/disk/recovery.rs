@@ -128,6 +128,7 @@ pub(crate) fn node_config(config: &Config) -> Result<NodeConfig, StartError> {
     let boot_id = boot_id().map_err(StartError::Boot)?;
     let incarnation = getrandom::u64().map_err(|error| StartError::Random(error.to_string()))?;
     let mut node = NodeConfig::new(config.node_id, boot_id, incarnation);
+    getrandom::fill(&mut node.new_id_key.0).map_err(|error| StartError::Random(error.to_string()))?;
     node.catch_up_bytes_per_s = config.catch_up_bytes_per_s;
     node.max_pending_bytes = config.max_pending_bytes;
     node.publish_timeout_ms = config.publish_timeout_ms;

@@ -120,9 +120,9 @@ impl Listeners<'_> {
     }
 
     fn serve_sqs(&self, listener: TcpListener) {
-        let Self { process: Process { shared, .. }, config, cluster_id, .. } = *self;
+        let Self { process: Process { shared, .. }, config, .. } = *self;
         let has_tls = config.tls.is_some();
-        let handle = SqsHandle { shared: Arc::clone(shared), cluster_id, has_tls, hosts: self.hosts() };
+        let handle = SqsHandle { shared: Arc::clone(shared), has_tls, hosts: self.hosts() };
         let server = HttpServer {
             routes: Routes::Sqs(Arc::new(mortarmq_sqs::Api::new(
                 Arc::clone(&shared.queue),

@@ -335,7 +335,7 @@ fn p4_delayed_publish_honors_ttl() {
     let topic = client.declare("orders", ONE_PARTITION);
     let options = |delay_ms, ttl_ms| PublishOptions { delay_ms, ttl_ms, idempotency_key: None };
     client.send(|out| publish_frame_with(out, topic, (9, 1), b"", b"late", options(Some(300), None)));
-    client.send(|out| publish_frame_with(out, topic, (9, 2), b"", b"stale", options(Some(200), Some(1))));
+    client.send(|out| publish_frame_with(out, topic, (9, 2), b"", b"stale", options(Some(1), Some(2))));
     assert_eq!((client.published().seq.get(), client.published().seq.get()), (1, 2), "sequences are given at once");
     client.send(|out| {
         let mut body = BytesMut::new();
@@ -356,6 +356,7 @@ fn p4_delayed_publish_honors_ttl() {
     client.send(|out| publish_frame_with(out, topic, (9, 1), b"", b"late", options(Some(300), None)));
     let repeated = client.published();
     assert_eq!((repeated.seq.get(), repeated.deduplicated), (1, true), "P3");
+    std::thread::sleep(std::time::Duration::from_millis(10));
     client.subscribe(topic, "g", u16::MAX);
     let values: Vec<Vec<u8>> = (0..2).map(|_| client.message().value.to_vec()).collect();
     assert_eq!(values, [b"batch".to_vec(), b"late".to_vec()], "by due time, and what expired never");

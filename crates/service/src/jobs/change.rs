@@ -6,9 +6,8 @@
 use mortarmq_admin_api::DeadLetterCounts;
 use mortarmq_calls::refusal::back_pressure;
 use mortarmq_calls::{AdminOperation, Failure, JobAddress, JobChange, JobResponse, queries};
-use mortarmq_shard::DeadLetterCode;
 use mortarmq_shard::command::{JobAction, Rewind};
-use mortarmq_shard::settings::AGE_MAX_MS;
+use mortarmq_shard::{DeadLetterCode, Times};
 use mortarmq_types::{Position, Seq};
 use mortarmq_wire::{ErrorCode, Outcome};
 use tokio::sync::SemaphorePermit;
@@ -18,7 +17,7 @@ use crate::access::Action;
 use crate::access::audit::Audit;
 use crate::access::login::{Caller, forbidden};
 use crate::admin::typed;
-use crate::messages::random_id;
+use crate::messages::{check_times, random_id};
 use crate::queue::Queue;
 
 impl Queue {
@@ -43,17 +42,17 @@ impl Queue {
         action: JobAction,
         tree_caller: Option<String>,
     ) -> Result<(Position, JobResponse), Failure> {
-        if matches!(action, JobAction::Reschedule { delay_ms } if delay_ms > AGE_MAX_MS) {
-            let text = format!("a delay may be at most {AGE_MAX_MS} ms (100 years)");
-            return Err(Failure::new(ErrorCode::MalformedPayload, text));
+        if let JobAction::Reschedule { delay_ms } = action {
+            check_times(Times { delay_ms, ttl_ms: 0 })?;
         }
         let _slot = self.authorize_job_change(caller, &job.topic).await?;
 
+        let has_id = job.is_from_id();
         let operation = AdminOperation::Job(JobChange { job, action, request_id: random_id()?, tree_caller });
         let audit = Audit::from_operation(&caller.rights, &operation);
         let (position, mut response) = typed::<Box<JobResponse>>(self.run_operation(operation, audit).await?)?;
 
-        hide_texts(caller, &self.catalog(), &mut response);
+        hide_texts(caller, &self.catalog(), &mut response, has_id);
         Ok((position, *response))
     }
 

@@ -16,7 +16,6 @@ use serde::Deserialize;
 use tokio::sync::watch;
 
 use super::saved::PUBLIC_NAMES;
-use super::start::job_ids;
 use super::{JOBS_AT_ONCE, confirmed};
 use crate::access::login::Caller;
 use crate::queue::Queue;
@@ -257,8 +256,7 @@ impl Queue {
 
         let mut children = Vec::new();
         for started in steps.clone().chain(&saved.replaced_starts).filter_map(|text| StartedChildren::decode(text)) {
-            let ids = job_ids(&self.catalog(), started.topic, started.jobs);
-            children.extend(ids.into_iter().map(|id| Child { id, claimed_by: None }));
+            children.extend(self.ids_of(&started).await?.into_iter().map(|id| Child { id, claimed_by: None }));
         }
 
         if let claimed_by @ Some(_) = parent.view.id.as_deref().and_then(MessageId::parse) {

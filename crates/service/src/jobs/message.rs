@@ -21,7 +21,7 @@ impl Queue {
         let found = unless_corrupt(self.query(caller, query).await)?.and_then(|mut page| page.messages.pop());
 
         // A peek skips trimmed messages, and the topic's name may have passed to a new topic.
-        if let Some(original) = found.filter(|message| message.id == job.id) {
+        if let Some(original) = found.filter(|message| message.id == job.id && !message.is_past_retention) {
             return Ok(Some(original));
         }
 

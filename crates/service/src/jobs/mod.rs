@@ -74,15 +74,20 @@ fn address(stored: &Stored, (partition, seq): (Partition, Seq)) -> JobAddress {
     JobAddress { topic: stored.topic_name.clone(), group: None, partition, seq, incarnation: Some(stored.topic) }
 }
 
-/// Removes the texts of a job that the caller may not read. An error often quotes the message, but a result is meant for its producer.
-pub(crate) fn hide_texts(caller: &Caller, catalog: &Catalog, job: &mut JobResponse) {
+/// Removes the parts of a job that the caller may not read. An error often quotes the message. A result is meant for its producer, who
+/// proves that with the id, so a position must reveal neither.
+pub(crate) fn hide_texts(caller: &Caller, catalog: &Catalog, job: &mut JobResponse, has_id: bool) {
     job.view.worker.take_if(|_| !caller.manages(catalog, &job.view.topic));
     if caller.rights.may(Action::Read, &job.view.topic) {
         return;
     }
 
     job.view.last_error = None;
-    if !caller.rights.may(Action::Produce, &job.view.topic) {
+    if !(has_id && caller.rights.may(Action::Produce, &job.view.topic)) {
         job.result = None;
+    }
+    if !has_id {
+        job.view.id = None;
+        job.view.superseded_by.iter_mut().for_each(|successor| successor.id = None);
     }
 }

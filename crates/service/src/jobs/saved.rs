@@ -5,7 +5,6 @@ use mortarmq_shard::ledger::StartedChildren;
 use serde_json::json;
 
 use super::confirmed;
-use super::start::job_ids;
 use crate::access::Action;
 use crate::access::login::Caller;
 use crate::queue::Queue;
@@ -14,7 +13,7 @@ impl Queue {
     /// The last value of each name that a job has saved, or of one name. A worker skips steps by it, so it is never stale.
     ///
     /// # Errors
-    /// Unless the caller may read. A producer may read `progress` and `waiting_for`.
+    /// Unless the caller may read. A producer that has the job's id may read `progress` and `waiting_for`.
     pub async fn saved_values(
         &self,
         caller: &Caller,
@@ -23,7 +22,7 @@ impl Queue {
         max_bytes: Option<u64>,
     ) -> Result<QueryReply<SavedValues>, Failure> {
         let is_public = name.as_deref().is_some_and(|name| PUBLIC_NAMES.contains(&name));
-        if !(is_public && caller.rights.may(Action::Produce, &job.topic)) {
+        if !(is_public && job.is_from_id() && caller.rights.may(Action::Produce, &job.topic)) {
             caller.require(Action::Read, &job.topic)?;
         }
 
@@ -32,18 +31,18 @@ impl Queue {
         let mut saved = confirmed(reply)?;
         for (_, text) in &mut saved.values {
             if let Some(started) = StartedChildren::decode(text) {
-                *text = self.to_json(started);
+                *text = self.to_json(&started).await?;
             }
         }
         Ok(QueryReply { position, is_stale: false, result: Ok(saved) })
     }
 
-    fn to_json(&self, StartedChildren { digest, topic, jobs }: StartedChildren<'_>) -> String {
-        let mut value = json!({"$step": "children", "ids": job_ids(&self.catalog(), topic, jobs)});
-        if !digest.is_empty() {
-            value["digest"] = digest.into();
+    async fn to_json(&self, started: &StartedChildren<'_>) -> Result<String, Failure> {
+        let mut value = json!({"$step": "children", "ids": self.ids_of(started).await?});
+        if !started.digest.is_empty() {
+            value["digest"] = started.digest.into();
         }
-        value.to_string()
+        Ok(value.to_string())
     }
 }
 

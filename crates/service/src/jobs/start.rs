@@ -2,10 +2,10 @@
 
 use mortarmq_admin_api::MessageId;
 use mortarmq_calls::{Failure, JobAddress, Receipt, queries};
+use mortarmq_shard::Rule;
 use mortarmq_shard::command::StartStep;
 use mortarmq_shard::ledger::{SavedValue, StartedChildren};
-use mortarmq_shard::{Catalog, MessageLocation, Rule};
-use mortarmq_types::{Partition, Position, Seq, TopicIncarnation};
+use mortarmq_types::Position;
 use mortarmq_wire::{ErrorCode, Outcome};
 
 use super::confirmed;
@@ -42,8 +42,8 @@ impl Queue {
         let acks = Acks { topic, group, receipts: &[receipt], result: None };
         match self.run_transaction(caller, acks, Some(step), target, children).await? {
             Some(Transacted::Stored(stored)) => {
-                let jobs = stored.messages.iter().map(|child| (child.partition, child.seq));
-                Ok((stored.position, job_ids(&self.catalog(), stored.topic, jobs)))
+                let id_of = self.job_ids(stored.topic);
+                Ok((stored.position, stored.messages.iter().map(|child| id_of(child.partition, child.seq)).collect()))
             }
             Some(Transacted::AlreadyAcked { .. }) | None => {
                 let Receipt { partition, seq, .. } = receipt;
@@ -64,21 +64,16 @@ impl Queue {
                 "nothing was stored: the job has ended, or this lease has had a start with this number or a higher one";
             return Err(Failure::new(ErrorCode::StaleOwner, text));
         };
-        Ok((position, job_ids(&self.catalog(), started.topic, started.jobs)))
+        Ok((position, self.ids_of(&started).await?))
     }
-}
 
-/// The ids of some jobs of one topic.
-pub(super) fn job_ids(
-    catalog: &Catalog,
-    topic: TopicIncarnation,
-    jobs: impl IntoIterator<Item = (Partition, Seq)>,
-) -> Vec<MessageId> {
-    let id_of = |(partition, seq): (Partition, Seq)| {
-        let cluster_id = catalog.issuer_of(MessageLocation { topic, partition, seq }).unwrap_or_default();
-        MessageId::new(cluster_id, topic.get(), partition.get(), seq.get())
-    };
-    jobs.into_iter().map(id_of).collect()
+    /// The ids of a step's children.
+    pub(super) async fn ids_of(&self, started: &StartedChildren<'_>) -> Result<Vec<MessageId>, Failure> {
+        self.confirm_ids(started.topic).await?;
+
+        let id_of = self.job_ids(started.topic);
+        Ok(started.jobs.iter().map(|(partition, seq)| id_of(*partition, *seq)).collect())
+    }
 }
 
 fn check_start(step: &StartStep, children: &Publish) -> Result<(), Failure> {

@@ -45,7 +45,7 @@ impl Queue {
         caller.check_lock(&self.catalog(), &job.topic)?;
 
         if let Ok(response) = &mut reply.result {
-            hide_texts(caller, &self.catalog(), response);
+            hide_texts(caller, &self.catalog(), response, job.is_from_id());
         }
         Ok(reply)
     }

@@ -232,7 +232,10 @@ mod tests {
     fn out_of_range_times_are_rejected() {
         let check = |delay_ms, ttl_ms| check_times(Times { delay_ms, ttl_ms });
 
-        assert!(check(AGE_MAX_MS, AGE_MAX_MS).is_ok());
+        assert!(check(AGE_MAX_MS - 1, AGE_MAX_MS).is_ok() && check(AGE_MAX_MS, 0).is_ok());
+        assert!(check(2000, 2000).is_err_and(|failure| failure.message.contains("before the delay")));
+        let in_a_minute = std::time::UNIX_EPOCH.elapsed().expect("after 1970").as_millis() as u64 + 60_000;
+        assert!(check(in_a_minute, 0).is_err_and(|failure| failure.message.contains("timestamp")));
         assert!(check(AGE_MAX_MS + 1, 0).is_err_and(|failure| failure.message.contains("delay_ms")));
         assert!(check(0, u64::MAX).is_err_and(|failure| failure.message.contains("ttl_ms")));
     }

@@ -14,7 +14,7 @@ use super::publish::RECORD_OVERHEAD_BYTES;
 use super::topics::forbidden;
 use crate::access::Action;
 use crate::exchanges::refused;
-use crate::messages::check_times;
+use crate::messages::check_time_ranges;
 
 impl Pipeline {
     /// Routes one message. `Pending` has the same meaning as in [`Self::publish`].
@@ -61,7 +61,8 @@ impl Pipeline {
     /// Checks the grants and schemas. Returns the schema version for each named topic, or nothing if no topic has a schema.
     fn admit_routes(&mut self, routes: &[NewRoute<'_>]) -> Poll<Result<Vec<u32>, Failure>> {
         for route in routes {
-            check_times(route.times)?;
+            // AMQP expires a message that is delayed beyond its expiration.
+            check_time_ranges(route.times)?;
             self.require_entry(route)?;
         }
         if !self.needs_validation() {

@@ -3,6 +3,7 @@
 use std::borrow::Cow;
 
 use mortarmq_calls::{Failure, Reply, Request, Response};
+use mortarmq_shard::MessageLocation;
 use mortarmq_shard::names::source_name;
 use mortarmq_types::TopicIncarnation;
 use mortarmq_wire::{DecodeError, ErrorCode};
@@ -25,6 +26,14 @@ impl Pipeline {
     #[must_use]
     pub fn topic_name(&self, topic: TopicIncarnation) -> Option<&str> {
         self.topics.get(&topic).map(|topic| &*topic.name)
+    }
+
+    /// The job id of a message that has just been confirmed. `None` until an upgrade is finished, because a pipeline cannot wait for
+    /// the catalog.
+    #[must_use]
+    pub fn job_id(&self, message: MessageLocation) -> Option<u128> {
+        let catalog = self.queue.catalog();
+        catalog.has_final_ids(message.topic).then(|| catalog.job_id(message))
     }
 
     /// Looks up topics, or all if `names` is empty. The reply omits those on which the caller has no grant.

@@ -76,9 +76,11 @@ impl Queue {
         self.note_served(part, std::mem::take(&mut received.skipped), &mut reception);
         let topic = part.name_of(received.group.topic).expect("the leader chooses one of the candidates");
 
-        // The credential may have been revoked during the wait.
+        let incarnation = received.group.topic;
         let unsent = Unsent { queue: self, received: Some(received) };
-        if let Err(failure) = self.refresh(caller).await.and_then(|caller| caller.require(Action::Consume, topic)) {
+        // The credential may have been revoked during the wait.
+        let allowed = self.refresh(caller).await.and_then(|caller| caller.require(Action::Consume, topic));
+        if let Err(failure) = allowed.and(self.confirm_ids(incarnation).await) {
             reception.errors.push((topic, failure));
             return reception;
         }

@@ -4,11 +4,12 @@
 use crate::defaults::{DefaultKey, Defaults, DefaultsPatch};
 use crate::effect::Effect;
 use crate::outcome::Outcome;
+use crate::placement::Instruction;
 use crate::state::State;
 
 pub(super) fn apply(state: &mut State, patch: &DefaultsPatch, effects: &mut Vec<Effect>) -> Outcome {
     change(state, patch, effects);
-    super::placement::propagate_defaults(state, patch);
+    super::placement::instruct_further_shards(state, &Instruction::Defaults(patch.clone()));
     Outcome::Changed
 }
 

@@ -138,6 +138,7 @@ pub(super) fn insert(
     let listing = Listing { id, max_priority: topic.settings.max_priority(), is_task, ..Listing::default() };
     Arc::make_mut(&mut state.catalog).list(topic.name.clone(), listing);
     state.insert_topic(id, topic);
+    super::set_id_key::seal(state, id);
     state.touch(id);
 }
 

@@ -183,5 +183,6 @@ fn adopt(state: &mut State, image: Image, effects: &mut Vec<Effect>) {
     // The family may have left its shard before an upgrade was finished.
     for id in topics {
         super::raise_apply_version::upgrade_topic(state, id, apply_version, effects);
+        super::set_id_key::seal(state, id);
     }
 }

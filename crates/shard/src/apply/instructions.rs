@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use mortarmq_types::{MoveId, Mutant, ShardId, TopicIncarnation};
 
-use super::{change_defaults, family};
+use super::{change_defaults, family, set_id_key};
 use crate::command::{FamilyCommand, MoveStep};
 use crate::defaults::{DefaultKey, DefaultsPatch};
 use crate::effect::Effect;
@@ -54,6 +54,7 @@ pub(super) fn follow(
             Instruction::Receive(id) => apply_unreported(state, FamilyCommand::Move(id, MoveStep::Receive), effects),
             Instruction::Adopt(id) => end_move(state, id, MoveStep::Adopt, effects),
             Instruction::Close(id) => end_move(state, id, MoveStep::Close, effects),
+            Instruction::IdKey(key) => _ = set_id_key::apply(state, key),
         }
     }
     Ok(())
@@ -131,4 +132,5 @@ pub(super) fn inherit_lineage(state: &mut State, lineage: Lineage, effects: &mut
         effects.push(Effect::Jumped(before, state.position()));
     }
     Arc::make_mut(&mut state.catalog).lineage = Arc::new(lineage);
+    set_id_key::seal_all(state);
 }

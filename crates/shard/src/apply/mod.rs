@@ -58,6 +58,7 @@ mod route;
 mod seek_group;
 mod set_cluster_id;
 mod set_defaults;
+mod set_id_key;
 mod set_nodes;
 mod set_paused;
 mod settle;
@@ -264,6 +265,7 @@ fn run(state: &mut State, command: Command, copy_bytes_left: &mut u64, effects: 
         Command::SetNodes(table) => set_nodes::apply(state, table),
         Command::Restored => restored::apply(state, effects),
         Command::SetClusterId(id) => set_cluster_id::apply(state, id),
+        Command::SetIdKey(key) => set_id_key::apply(state, key),
         Command::Transaction(both) => transaction::apply(state, *both, effects).unwrap_or_else(Outcome::Refused),
         Command::Commit(commit) => transaction::commit(state, *commit, effects).unwrap_or_else(Outcome::Refused),
         Command::EndRevocation(end) => handover::end_revocation(state, end, effects),

@@ -48,11 +48,11 @@ pub(super) fn apply(
     Ok(Outcome::Done)
 }
 
-/// Passes a change of shard 0's defaults on to the other shards.
-pub(super) fn propagate_defaults(state: &mut State, patch: &DefaultsPatch) {
+/// Passes a change of shard 0 on to the other shards.
+pub(super) fn instruct_further_shards(state: &mut State, instruction: &Instruction) {
     if state.placement.is_in_use() {
         for row in Arc::make_mut(&mut state.placement).shards.values_mut().skip(1) {
-            row.issue(Instruction::Defaults(patch.clone()));
+            row.issue(instruction.clone());
         }
     }
 }

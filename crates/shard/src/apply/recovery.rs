@@ -11,7 +11,7 @@ use crate::command::Rejoin;
 use crate::effect::Effect;
 use crate::lineage::{Rewind, SKIPPED_IDS_MAX};
 use crate::outcome::Refusal;
-use crate::placement::{AppliedPlacement, PlacementError, ShardRow};
+use crate::placement::{AppliedPlacement, Instruction, PlacementError, ShardRow};
 use crate::rule::Rule;
 use crate::state::State;
 use crate::state::group::ids::before_first;
@@ -28,7 +28,9 @@ pub(super) fn abandon(state: &mut State, shard: ShardId, node: NodeId) -> Result
     let incarnation = highest.checked_add(1).ok_or_else(unknown)?;
     stop_moves(state, shard)?;
 
-    let instructions = all_defaults(state).into();
+    // The restore may read a table from before the key.
+    let key = state.catalog.lineage.id_key().map(Instruction::IdKey);
+    let instructions = all_defaults(state).into_iter().chain(key).collect();
     let row = row_of(state, shard)?;
     *row = ShardRow {
         replicas: [(node, incarnation)].into(),

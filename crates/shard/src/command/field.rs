@@ -26,6 +26,7 @@ use mortarmq_types::{
 
 use super::ITEMS_MAX;
 use super::codec::{CommandError, Fields, put_text};
+use crate::job_ids::IdKey;
 
 pub(super) use macros::{discriminant, encoding, fields, message_pack, variants};
 
@@ -156,6 +157,16 @@ impl Field for bool {
 
     fn read(fields: &mut Fields, name: &'static str) -> Result<Self, CommandError> {
         fields.flag(name)
+    }
+}
+
+impl Field for IdKey {
+    fn write(&self, out: &mut BytesMut) {
+        self.0.write(out);
+    }
+
+    fn read(fields: &mut Fields, name: &'static str) -> Result<Self, CommandError> {
+        Field::read(fields, name).map(Self)
     }
 }
 

@@ -25,6 +25,7 @@ mod owner;
 mod parents;
 mod pause;
 mod placement;
+mod positions;
 pub mod publish;
 mod recurring;
 mod room;
@@ -36,6 +37,7 @@ mod version;
 
 use crate::defaults::{Defaults, DefaultsPatch};
 use crate::idempotency::IdempotencyKey;
+use crate::job_ids::IdKey;
 use crate::nodes::NodeTable;
 use crate::settings::SettingsPatch;
 use bytes::Bytes;
@@ -63,6 +65,7 @@ pub use owner::{OwnerAction, OwnerCommand};
 pub use parents::{CancelTree, StartStep, Wake};
 pub use pause::{PauseFor, SetPaused};
 pub use placement::{PlacementCommand, Rejoin};
+pub use positions::{SeekTarget, Trim};
 pub use publish::{PublishRun, PublishRunBuilder, RecordSizes};
 pub use recurring::{Editor, Occurrence, Overdue, RecurringAction, RecurringCommand};
 pub use room::Room;
@@ -220,6 +223,8 @@ commands! {
     74 => CloseCancel(crate::parents::Parent), since 6;
     /// Purges the groups that a topic does not have yet.
     75 => PurgeTopic { topic: TopicIncarnation }, since 6;
+    /// Seals the ids of all later messages.
+    76 => SetIdKey(IdKey), since 6;
 }
 
 impl Command {
@@ -299,34 +304,11 @@ impl Command {
             | Self::SetNodes(_)
             | Self::Restored
             | Self::SetClusterId(_)
+            | Self::SetIdKey(_)
             | Self::RaiseApplyVersion { .. } => 0,
         }
     }
 }
-
-/// The position that a seek moves a group to.
-#[derive(Clone, Debug, PartialEq, Eq, serde::Deserialize, serde::Serialize)]
-pub enum SeekTarget {
-    /// The earliest retained message, in all partitions.
-    Earliest,
-    /// Just after the last message, in all partitions.
-    Latest,
-    /// These sequences. Unlisted partitions keep their position.
-    At(Vec<(Partition, Seq)>),
-}
-
-variants!(SeekTarget { 0 => Earliest, 1 => Latest, 2 => At(positions as Truncated) });
-
-/// Removes the oldest messages of a partition, as far as the topic's settings allow when the command is applied.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Trim {
-    pub topic: TopicIncarnation,
-    pub partition: Partition,
-    /// The upper bound of the trim: this message and all later ones are kept.
-    pub below: Seq,
-}
-
-fields!(Trim { topic, partition, below });
 
 /// Creates a topic, or compares settings if it exists.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 use super::{NUMBER_MAX, key_of};
 use crate::defaults::DefaultsPatch;
 use crate::family::{Entity, Family};
+use crate::job_ids::IdKey;
 use crate::lineage::Lineage;
 use crate::state::State;
 
@@ -39,6 +40,8 @@ pub enum Instruction {
     Adopt(MoveId),
     /// Ends a move in the shard that is not to serve the family.
     Close(MoveId),
+    /// Seals the ids of all later messages.
+    IdKey(IdKey),
 }
 
 /// The right to create one topic. Shard 0 assigns all incarnations, so that they are unique in the cluster.
@@ -84,7 +87,8 @@ impl Instruction {
             | Self::Send(..)
             | Self::Receive(_)
             | Self::Adopt(_)
-            | Self::Close(_) => true,
+            | Self::Close(_)
+            | Self::IdKey(_) => true,
             Self::Permit(permit) => permit.id < permit.dead_letters && permit.dead_letters.get() < NUMBER_MAX,
         }
     }

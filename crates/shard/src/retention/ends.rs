@@ -10,9 +10,11 @@
 
 use std::sync::Arc;
 
+use mortarmq_delivery::JobState;
 use mortarmq_types::{ClusterTime, GroupId, Partition, Seq, TopicIncarnation, TopicTime};
 
 use super::{Kept, Retention};
+use crate::effect::MessageLocation;
 use crate::ledger::LedgerKind;
 use crate::queue::QUEUE_GROUP;
 use crate::rule::Rule;
@@ -88,6 +90,24 @@ impl State {
             below = self.first_kept_for_parents(id, Partition::from_index(number)).map_or(below, |seq| seq.min(below));
         }
         below
+    }
+
+    /// Whether a task's job has outlived its retention, and is stored only because an earlier message of its partition must stay.
+    #[must_use]
+    pub fn is_past_retention(&self, job: MessageLocation, time: ClusterTime) -> bool {
+        let MessageLocation { topic: id, partition, seq } = job;
+        let Some(topic) = self.topics.get(&id).filter(|topic| self.keeps_jobs(topic)) else { return false };
+        let Some(stored) = topic.partitions.get(partition.index()) else { return false };
+        let (retention, now) = (self.retention(topic), self.now_at(topic, time).cluster);
+
+        let is_settled = |group: &String| {
+            self.job(id, group, partition, seq, time).ok().is_none_or(|status| status.state == JobState::Settled)
+        };
+        retention.beyond_age(stored, now).is_some_and(|below| seq < below)
+            && seq < retention.first_recent_end(stored, now)
+            && !topic.groups.is_empty()
+            && topic.groups.keys().all(is_settled)
+            && self.first_kept_for_parents(id, partition).is_none_or(|kept| seq < kept)
     }
 
     fn reopen_history(&mut self, id: GroupId, partition: Partition, seq: Seq) -> &mut Kept {

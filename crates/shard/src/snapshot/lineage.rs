@@ -16,12 +16,13 @@
 //! | topic, last delivery | 8, 8 | the counter of the topic's shard at that time | a handle that a restore undid |
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use bytes::{BufMut, BytesMut};
 use mortarmq_types::{CommitIndex, DeliveryId, Seq, TopicIncarnation};
 
 use super::SnapshotError;
-use super::section::Body;
+use super::section::{Body, Reader, Section};
 use crate::lineage::{Generation, Lineage};
 use crate::state::State;
 
@@ -55,7 +56,14 @@ pub(super) fn put(out: &mut BytesMut, lineage: &Lineage) {
     }
 }
 
-pub(super) fn take(body: &mut Body, state: &State) -> Result<Lineage, SnapshotError> {
+pub(super) fn take(reader: &mut Reader, state: &mut State) -> Result<(), SnapshotError> {
+    let mut body = reader.section(Section::Lineage)?;
+    let lineage = take_lineage(&mut body, state)?;
+    Arc::make_mut(&mut state.catalog).lineage = Arc::new(lineage);
+    body.finish()
+}
+
+fn take_lineage(body: &mut Body, state: &State) -> Result<Lineage, SnapshotError> {
     let count = body.count("generations", 48)?;
     let mut generations: Vec<_> = (0..count).map(|_| take_generation(body, state)).collect::<Result<_, _>>()?;
     if body.is_empty() {
@@ -91,5 +99,5 @@ fn take_generation(body: &mut Body, state: &State) -> Result<Generation, Snapsho
         last_seqs.insert(TopicIncarnation::new(topic), seqs);
     }
 
-    Ok(Generation { cluster_id, commit_index, last_delivery, last_topic, last_seqs, last_deliveries: BTreeMap::new() })
+    Ok(Generation { cluster_id, commit_index, last_delivery, last_topic, last_seqs, ..Generation::default() })
 }

@@ -48,6 +48,8 @@ pub enum Section {
     Limits,
     /// The clusters that have held the data.
     Lineage,
+    /// The key of the job ids, and the sealed topics.
+    JobIds,
     /// The recorded ties between topics.
     Ties,
     /// The open moves of families.
@@ -80,6 +82,7 @@ impl std::fmt::Display for Section {
             Self::Forwarding => write!(formatter, "the positions of the forwarder"),
             Self::Limits => write!(formatter, "the limits of groups"),
             Self::Lineage => write!(formatter, "the lineage"),
+            Self::JobIds => write!(formatter, "the job ids"),
             Self::Ties => write!(formatter, "the ties between topics"),
             Self::Moves => write!(formatter, "the open moves"),
             Self::Reserved => write!(formatter, "the reserved incarnations"),
@@ -201,6 +204,7 @@ impl Section {
             Self::Uniqueness => (28, 0, 0),
             Self::Declarations => (29, 0, 0),
             Self::Parents => (30, 0, 0),
+            Self::JobIds => (31, 0, 0),
         };
         let mut tag = [kind; TAG_BYTES];
         tag[1..9].copy_from_slice(&u64::to_be_bytes(owner));

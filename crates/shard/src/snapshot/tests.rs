@@ -656,6 +656,24 @@ fn lineage_keeps_its_encoding() {
 }
 
 #[test]
+fn job_ids_keep_their_encoding() {
+    let mut shard = small();
+    let mut builder = BatchBuilder::default();
+    builder.add(&Command::RaiseApplyVersion { version: 6 });
+    builder.add(&Command::SetClusterId([1; 16]));
+    for key in [2, 3] {
+        builder.add(&Command::SetIdKey(crate::job_ids::IdKey([key; 16])));
+    }
+    apply(&mut shard, &mut builder);
+
+    let mut bytes = BytesMut::new();
+    shard.snapshot().encode(&mut bytes);
+
+    assert!(bytes.ends_with(&from_hex(include_str!("golden/job_ids.hex"))), "{bytes:x}");
+    assert_eq!(Shard::from_snapshot(bytes.freeze()).expect("it is intact").state(), shard.state());
+}
+
+#[test]
 fn sources_keep_their_encoding() {
     let mut shard = small();
     let settings = SettingsPatch::of(vec![(Setting::LeaseMs, 30_000), (Setting::Preset, 1)]);

@@ -1,6 +1,6 @@
 //! Goal: a restore has each topic exactly once. Method: save three shards after every step of some moves, and restore all combinations.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::BytesMut;
 use mortarmq_shard::command::PlacementCommand::{
@@ -8,6 +8,7 @@ use mortarmq_shard::command::PlacementCommand::{
 };
 use mortarmq_shard::command::{CreateTopic, FamilyCommand, MoveStep, PlacementCommand};
 use mortarmq_shard::family::{Entity, Key};
+use mortarmq_shard::job_ids::IdKey;
 use mortarmq_shard::placement::plan::{Goal, PlanCommand};
 use mortarmq_shard::placement::{MoveTarget, NewMove};
 use mortarmq_shard::restore::{Cut, Extent, Mismatch, batch_after, closing_commands, rejoining};
@@ -18,17 +19,23 @@ use mortarmq_types::{Epoch, MoveId, Mutant, NodeId, Partition, Seq, ShardId, Top
 struct History {
     shards: [Shard; 3],
     moments: Vec<[Shard; 3]>,
+    /// The number of steps after which the cluster gets the key of its job ids.
+    upgrades_after: Option<usize>,
 }
 
 impl History {
     /// The topic `a` moves from shard 0 to 1 and on to 2. Its move back to 0 is aborted.
     fn new() -> Self {
+        Self::with_upgrade(None)
+    }
+
+    fn with_upgrade(upgrades_after: Option<usize>) -> Self {
         let mut first = first_shard();
         for command in [AddShard([OLD_NODE].into()), Open(ONE), Open(ShardId::new(2))] {
             apply(&mut first, placement(command));
         }
 
-        let mut history = Self { shards: [first, empty(1), empty(2)], moments: Vec::new() };
+        let mut history = Self { shards: [first, empty(1), empty(2)], moments: Vec::new(), upgrades_after };
         for (from, to) in [(0, 1), (1, 2), (2, 0)] {
             let id = MoveId::new(from as u64 + 1);
             let family = history.shards[from].state().family_of(&Entity::Topic(TOPIC)).unwrap();
@@ -52,7 +59,8 @@ impl History {
         for shard in shards {
             let id = ShardId::new(shard as u32);
             self.run(shard, instructions(&self.shards[0], id));
-            apply(&mut self.shards[0], placement(Confirm(id, u64::MAX)));
+            let applied = self.shards[shard].state().applied_placement.applied;
+            apply(&mut self.shards[0], placement(Confirm(id, applied)));
         }
     }
 
@@ -62,6 +70,10 @@ impl History {
 
     fn run(&mut self, shard: usize, command: Command) {
         apply(&mut self.shards[shard], command);
+        if self.upgrades_after == Some(self.moments.len()) {
+            self.shards.iter_mut().for_each(|shard| apply(shard, Command::RaiseApplyVersion { version: 6 }));
+            apply(&mut self.shards[0], Command::SetIdKey(KEY));
+        }
         self.moments.push(self.shards.clone());
     }
 
@@ -173,7 +185,7 @@ fn p1_recovered_shard_of_any_age_doubles_nothing_and_reports_its_losses() {
     let ages = || moments.iter().map(|shards| shards[1].clone()).chain([Shard::default()]).enumerate();
 
     for (now, shards) in moments.iter().enumerate() {
-        let mut running = History { shards: shards.clone(), moments: Vec::new() };
+        let mut running = History { shards: shards.clone(), moments: Vec::new(), upgrades_after: None };
         running.instruct(Recover(ONE, NODE), [0, 2]);
         let unrelated = running.shards[0].state().placement.undecided().map(|(id, _)| id).next();
         unrelated.into_iter().for_each(|id| running.instruct(AbortMove(id, String::new()), [0, 2]));
@@ -228,6 +240,24 @@ fn backup_spans_move_loses_the_topic() {
 }
 
 #[test]
+fn topic_is_sealed_wherever_the_upgrade_finds_it() {
+    let message = MessageLocation { topic: TOPIC, partition: Partition::ZERO, seq: Seq::FIRST };
+
+    for step in 0..History::new().moments.len() {
+        for [first, others @ ..] in &History::with_upgrade(Some(step)).moments[step..] {
+            let restored = restore(&[first, &others[0], &others[1]]).unwrap();
+            let ids: BTreeSet<_> = restored.iter().map(|shard| shard.state().catalog.job_id(message)).collect();
+            assert_eq!(ids.len(), 1, "all shards agree after an upgrade at step {step}");
+
+            for catalog in restored.iter().map(|shard| &shard.state().catalog) {
+                assert_eq!(catalog.lineage.id_key(), Some(KEY));
+                assert!(catalog.has_final_ids(TOPIC));
+            }
+        }
+    }
+}
+
+#[test]
 fn reserved_topics_get_new_message_ids() {
     let mut first = first_shard();
     apply(&mut first, placement(Open(ONE)));
@@ -272,3 +302,4 @@ const TOPIC: TopicIncarnation = TopicIncarnation::new(1);
 const OLD_NODE: NodeId = NodeId::new(1);
 const NODE: NodeId = NodeId::new(9);
 const NEW_CLUSTER: [u8; 16] = [2; 16];
+const KEY: IdKey = IdKey([5; 16]);

@@ -60,7 +60,9 @@ impl TopicConnection {
         let stream = tokio::time::timeout(ANSWER_LIMIT, TcpStream::connect(address)).await.ok()?.ok()?;
         let mut line = Self { stream, received: BytesMut::new(), topic_id: 0 };
         let mut frame = BytesMut::new();
-        Connect { token: TOKEN.as_bytes(), client_name: name.as_bytes() }.encode(&mut frame).ok()?;
+        Connect { token: TOKEN.as_bytes(), client_name: name.as_bytes(), wants_job_ids: false }
+            .encode(&mut frame)
+            .ok()?;
         let Response::Ok(()) = line.ask(Op::Connect, &frame, |_| Some(())).await else { return None };
         // The topic exists with the same settings, so this only looks it up.
         let mut frame = BytesMut::new();

@@ -16,23 +16,25 @@ pub struct Connect<'a> {
     pub token: &'a [u8],
     /// The client's name, used only in logs. At most 255 bytes; need not be UTF-8.
     pub client_name: &'a [u8],
+    /// Whether the result of each PUB is to have the job id.
+    pub wants_job_ids: bool,
 }
 
 impl<'a> Connect<'a> {
     /// Decodes the payload.
     ///
     /// # Errors
-    /// Fails if the version is unsupported (checked first), a field is missing, or `client_flags` is not 0.
+    /// Fails if the version is unsupported (checked first), a field is missing, or a flag is unknown.
     pub fn decode(payload: &'a [u8]) -> Result<Self, DecodeError> {
         let mut reader = Reader::new(payload);
         let version = reader.u8("protocol_version")?;
         if version != WIRE_VERSION {
             return Err(DecodeError::UnsupportedVersion { found: version });
         }
-        reader.flags("client_flags", 0)?;
+        let wants_job_ids = reader.flags("client_flags", FLAG_JOB_IDS)? != 0;
         let token = reader.bytes16("token")?;
         reader.u32("reserved")?;
-        Ok(Self { token, client_name: reader.bytes8("client_name")? })
+        Ok(Self { token, client_name: reader.bytes8("client_name")?, wants_job_ids })
     }
 
     /// Appends the complete frame to `out`.
@@ -42,7 +44,7 @@ impl<'a> Connect<'a> {
     pub fn encode(&self, out: &mut BytesMut) -> Result<(), EncodeError> {
         let mut writer = FrameWriter::frame(out, Op::Connect);
         writer.u8(WIRE_VERSION);
-        writer.u16(0);
+        writer.u16(if self.wants_job_ids { FLAG_JOB_IDS } else { 0 });
         writer.bytes16("token size in bytes", self.token);
         writer.u32(0);
         writer.bytes8("client_name size in bytes", self.client_name);
@@ -57,6 +59,7 @@ impl std::fmt::Debug for Connect<'_> {
             .debug_struct("Connect")
             .field("token_bytes", &self.token.len())
             .field("client_name", &self.client_name.escape_ascii().to_string())
+            .field("wants_job_ids", &self.wants_job_ids)
             .finish()
     }
 }
@@ -99,6 +102,8 @@ impl<'a> ConnectOk<'a> {
     }
 }
 
+const FLAG_JOB_IDS: u16 = 1 << 1;
+
 #[cfg(test)]
 mod tests {
     use super::Connect;
@@ -116,14 +121,14 @@ mod tests {
     #[test]
     fn reserved_is_ignored_and_client_flags_are_not() {
         let payload = [1, 0, 0, 0, 1, b't', 9, 9, 9, 9, 0];
-        assert_eq!(Connect::decode(&payload), Ok(Connect { token: b"t", client_name: b"" }));
+        assert_eq!(Connect::decode(&payload), Ok(Connect { token: b"t", client_name: b"", wants_job_ids: false }));
         let flagged = [1, 0, 1, 0, 1, b't', 0, 0, 0, 0, 0];
         assert_eq!(Connect::decode(&flagged).map_err(DecodeError::code), Err(ErrorCode::MalformedPayload));
     }
 
     #[test]
     fn printing_a_connect_does_not_print_its_token() {
-        let text = format!("{:?}", Connect { token: b"s3cret", client_name: b"app" });
+        let text = format!("{:?}", Connect { token: b"s3cret", client_name: b"app", wants_job_ids: false });
         assert!(text.contains("app") && !text.contains("s3cret"), "{text}");
     }
 }

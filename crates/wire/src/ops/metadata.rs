@@ -1,7 +1,7 @@
 //! METADATA: lists nodes and topics, and returns handles for the topics.
 
 use bytes::BytesMut;
-use mortarmq_types::{Epoch, NodeId, Partition, Position, Seq, TopicIncarnation};
+use mortarmq_types::{Epoch, NodeId, Position, TopicIncarnation};
 
 use crate::decode::Reader;
 use crate::encode::FrameWriter;
@@ -81,18 +81,6 @@ pub struct MetadataTopic<'a> {
     pub leader_epoch: Epoch,
 }
 
-/// The start of the job ids in a partition, from a sequence up to that of the partition's next prefix. Without a prefix, an id
-/// starts like the cluster's id.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct IdPrefix {
-    /// The partition.
-    pub partition: Partition,
-    /// The first sequence whose id has this prefix.
-    pub first_seq: Seq,
-    /// The first 32 bits of the ids.
-    pub prefix: u32,
-}
-
 /// The lifecycle state of a topic.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
@@ -123,17 +111,6 @@ impl<'a> MetadataOk<'a> {
         Ok((ok, optional_list(&mut reader, "priority topic count")?))
     }
 
-    /// As [`Self::decode`], with the id prefixes of the topic if the request named only one.
-    ///
-    /// # Errors
-    /// As [`Self::decode`].
-    pub fn decode_with_id_prefixes(result: &'a [u8]) -> Result<(Self, List<'a, IdPrefix>), DecodeError> {
-        let mut reader = Reader::new(result);
-        let ok = Self::read(&mut reader)?;
-        optional_list::<u64>(&mut reader, "priority topic count")?;
-        Ok((ok, optional_list(&mut reader, "id prefix count")?))
-    }
-
     fn read(reader: &mut Reader<'a>) -> Result<Self, DecodeError> {
         let node_count = usize::from(reader.u16("node count")?);
         let nodes = List::read(reader, node_count)?;
@@ -147,29 +124,20 @@ impl<'a> MetadataOk<'a> {
     /// # Errors
     /// Fails if there are more than 65535 nodes or topics, or the frame is too large; `out` is unchanged.
     pub fn encode(&self, out: &mut BytesMut) -> Result<(), EncodeError> {
-        self.encode_with_id_prefixes(&[], &[], out)
+        self.encode_with_priorities(&[], out)
     }
 
-    /// As [`Self::encode`], with the incarnations of the topics whose partitions are priorities, and the id prefixes of the
-    /// only topic.
+    /// As [`Self::encode`], with the incarnations of the topics whose partitions are priorities.
     ///
     /// # Errors
     /// As [`Self::encode`].
-    pub fn encode_with_id_prefixes(
-        &self,
-        incarnations: &[u64],
-        prefixes: &[IdPrefix],
-        out: &mut BytesMut,
-    ) -> Result<(), EncodeError> {
+    pub fn encode_with_priorities(&self, incarnations: &[u64], out: &mut BytesMut) -> Result<(), EncodeError> {
         let mut writer = FrameWriter::ok(out, Op::Metadata);
         writer.list16("node count", &self.nodes);
         writer.list16("topic count", &self.topics);
         writer.position(self.position);
-        if !incarnations.is_empty() || !prefixes.is_empty() {
+        if !incarnations.is_empty() {
             writer.list16("priority topic count", &List::from(incarnations));
-        }
-        if !prefixes.is_empty() {
-            writer.list16("id prefix count", &List::from(prefixes));
         }
         writer.finish()
     }
@@ -212,22 +180,6 @@ impl<'a> ListItem<'a> for MetadataTopic<'a> {
     }
 }
 
-impl ListItem<'_> for IdPrefix {
-    fn read(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
-        Ok(Self {
-            partition: Partition::new(reader.u16("partition")?),
-            first_seq: Seq::new(reader.u64("first_seq")?),
-            prefix: reader.u32("prefix")?,
-        })
-    }
-
-    fn write(&self, writer: &mut FrameWriter<'_>) {
-        writer.u16(self.partition.get());
-        writer.u64(self.first_seq.get());
-        writer.u32(self.prefix);
-    }
-}
-
 /// Reads a list that is empty if the result ends before it.
 fn optional_list<'a, T: ListItem<'a>>(
     reader: &mut Reader<'a>,
@@ -235,21 +187,4 @@ fn optional_list<'a, T: ListItem<'a>>(
 ) -> Result<List<'a, T>, DecodeError> {
     let count = if reader.rest().is_empty() { 0 } else { reader.u16(field)? };
     List::read(reader, count.into())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::{BytesMut, IdPrefix, List, MetadataOk, Partition, Position, Seq};
-
-    #[test]
-    fn id_prefix_golden_bytes() {
-        let ok = MetadataOk { nodes: List::default(), topics: List::default(), position: Position::default() };
-        let prefixes = [IdPrefix { partition: Partition::new(2), first_seq: Seq::new(3), prefix: 4 }];
-        let mut out = BytesMut::new();
-        ok.encode_with_id_prefixes(&[], &prefixes, &mut out).expect("it fits");
-
-        assert_eq!(out[30..], [0, 0, 0, 1, 0, 2, 0, 0, 0, 0, 0, 0, 0, 3, 0, 0, 0, 4]);
-        assert_eq!(MetadataOk::decode_with_id_prefixes(&out[10..]), Ok((ok, List::from(&prefixes[..]))));
-        assert_eq!(MetadataOk::decode_with_priorities(&out[10..]), Ok((ok, List::default())));
-    }
 }

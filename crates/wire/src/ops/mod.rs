@@ -28,7 +28,7 @@ pub use declare::{Declare, DeclareOk};
 pub use error::ErrorAnswer;
 pub use heartbeat::{Heartbeat, HeartbeatState};
 pub use message::Message;
-pub use metadata::{IdPrefix, Metadata, MetadataNode, MetadataOk, MetadataTopic, TopicState};
+pub use metadata::{Metadata, MetadataNode, MetadataOk, MetadataTopic, TopicState};
 pub use nack::{Nack, NackReason};
 pub use notice::{Notice, NoticeKind};
 pub use ok::{OkAnswer, PositionOk};

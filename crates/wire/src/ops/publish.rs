@@ -112,12 +112,29 @@ impl PublishOk {
     /// Appends the complete OK frame to `out`.
     #[inline]
     pub fn encode(&self, out: &mut BytesMut) {
-        SizedFrame::ok(out, Op::Publish, 28)
+        self.write(&[], out);
+    }
+
+    /// As [`Self::encode`], for a connection that has asked for job ids.
+    pub fn encode_with_job_id(&self, id: [u8; 16], out: &mut BytesMut) {
+        self.write(&id, out);
+    }
+
+    /// The job id in a result, if it has one.
+    #[must_use]
+    pub fn job_id(result: &[u8]) -> Option<[u8; 16]> {
+        result.get(RESULT_LEN..)?.first_chunk().copied()
+    }
+
+    #[inline]
+    fn write(&self, more: &[u8], out: &mut BytesMut) {
+        SizedFrame::ok(out, Op::Publish, RESULT_LEN + more.len())
             .u64(self.seq.get())
             .u8(DURABILITY_QUORUM)
             .position(self.position)
             .u8(u8::from(self.deduplicated))
             .u16(self.partition.get())
+            .raw(more)
             .finish();
     }
 }
@@ -207,6 +224,8 @@ const IDEMPOTENCY_KEY: &str = "idempotency key";
 /// The record is on disk on a majority of nodes.
 const DURABILITY_QUORUM: u8 = 1;
 const RESULT_DEDUPLICATED: u8 = 1;
+/// The size of a result without a job id.
+const RESULT_LEN: usize = 28;
 
 /// The maximum size of a PUB without its body: length, opcode, topic, partition, producer ID, sequence number, flags
 /// and all options.

@@ -33,7 +33,7 @@ fn what_is_decoded_owns_nothing_but_borrows_from_the_buffer() {
     owns_nothing::<(PullOk, PositionOk, CreditOk, SettleOk<'_>, MetadataOk<'_>, RecordBody<'_>)>();
     // Decoded slices must point into the input buffer, not at copies.
     let mut frame = BytesMut::new();
-    Connect { token: b"a token", client_name: b"a name" }.encode(&mut frame).expect("it fits");
+    Connect { token: b"a token", client_name: b"a name", wants_job_ids: false }.encode(&mut frame).expect("it fits");
     let (op, payload) = one_frame(&frame);
     let Ok(Request::Connect(connect)) = Request::decode(op, payload) else { panic!("a CONNECT") };
     assert!(frame.as_ptr_range().contains(&connect.token.as_ptr()));
@@ -171,7 +171,7 @@ proptest! {
         count in any::<u16>(), delete in any::<bool>(), options in vec(any::<u8>(), 1..300),
         names in vec(vec(any::<u8>(), 0..300), 0..5),
     ) {
-        round_trip(&Request::Connect(Connect { token: &token, client_name: &client }))?;
+        round_trip(&Request::Connect(Connect { token: &token, client_name: &client, wants_job_ids: false }))?;
         round_trip(&Request::Ping(Ping))?;
         let declare = Declare { topic: &topic, partition_count: count, delete, options: &options };
         round_trip(&Request::Declare(declare))?;
@@ -467,7 +467,7 @@ fn sample_frames(records: &[OwnedRecord]) -> Vec<Vec<u8>> {
         }),
         Request::Settle(Settle { subscription_id: 1, items: List::from(&items[..]) }),
         Request::Metadata(Metadata { topics: List::from(&names[..]) }),
-        Request::Connect(Connect { token: b"token", client_name: b"client" }),
+        Request::Connect(Connect { token: b"token", client_name: b"client", wants_job_ids: false }),
     ];
     let mut frames = Vec::new();
     for request in &requests {

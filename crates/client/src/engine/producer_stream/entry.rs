@@ -88,7 +88,9 @@ impl Entry {
     pub(super) fn decode(&self, result: &[u8]) -> Result<Decoded, DecodeError> {
         let batch = match (&self.reply, &self.acks) {
             (_, Some(acks)) => TransactionOk::decode(result, acks.items.len(), self.count.into())?.batch,
-            (Some(Reply::One(_)), None) => return Ok(Decoded::One(Published::of(&PublishOk::decode(result)?))),
+            (Some(Reply::One(_)), None) => {
+                return Ok(Decoded::One(Published::of(&PublishOk::decode(result)?, PublishOk::job_id(result))));
+            }
             (Some(Reply::Batch(_)) | None, None) => PublishBatchOk::decode(result, self.count.into())?,
         };
         Ok(Decoded::Batch(Published::of_batch(&batch)))

@@ -1,6 +1,6 @@
 //! `/v1/jobs/{id}`: one job, named by its id.
 
-use mortarmq_admin_api::{Committed, JobView, MessageId};
+use mortarmq_admin_api::{Committed, JobView, MessageId, MessageLocation};
 use mortarmq_calls::JobAddress;
 
 use super::{
@@ -21,6 +21,15 @@ use crate::response::{RouteResult, json};
 pub(crate) async fn status(node: Context, Segments(id): Segments<String>, parameters: Parameters) -> RouteResult {
     let job = address(&node, &id, group_of(&parameters, None)?).await?;
     respond_with_status(&node, job, parameters).await
+}
+
+/// Show the position that a job id names
+#[utoipa::path(get, path = "/v1/jobs/{id}/position", operation_id = "job_position", tag = "jobs",
+    responses((status = 200, description = "The position, at which the message may no longer be.", body = MessageLocation)),
+)]
+pub(crate) async fn position(node: Context, Segments(id): Segments<String>) -> RouteResult {
+    let JobAddress { topic, partition, seq, .. } = node.queue().locate_job(&node.caller, parse(&id)?).await?;
+    json(&MessageLocation { topic, partition: partition.get(), sequence: seq.get() })
 }
 
 /// Cancel a job
@@ -78,8 +87,11 @@ pub(crate) async fn retry(
 }
 
 pub(super) async fn address(node: &Context, id: &str, group: Option<String>) -> Result<JobAddress, Refusal> {
-    let id = MessageId::parse(id).ok_or_else(|| {
+    Ok(node.queue().find_job(parse(id)?, group).await?)
+}
+
+fn parse(id: &str) -> Result<MessageId, Refusal> {
+    MessageId::parse(id).ok_or_else(|| {
         Refusal::parameter(format!("invalid job id: expected the id that a publish returned, not {id:?}"))
-    })?;
-    Ok(node.queue().find_job(id, group).await?)
+    })
 }

@@ -49,7 +49,7 @@ impl Accepted {
             canceled = Box::pin(node.queue().find_canceled(&stored)).await;
         }
 
-        let job_id = node.job_ids(stored.topic);
+        let job_id = node.queue().job_ids(stored.topic);
         let messages = stored.messages.iter().enumerate().map(|(index, at)| Location {
             partition: at.partition.get(),
             offset: at.seq.get() - 1,

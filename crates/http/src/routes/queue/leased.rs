@@ -28,7 +28,7 @@ pub(super) fn respond(
 ) -> Response {
     let Received { group, mut messages, is_isolated, details, .. } = received;
     let has_priorities = node.queue().catalog().has_priorities(topic);
-    let job_id = node.job_ids(group.topic);
+    let job_id = node.queue().job_ids(group.topic);
     let render = |deliveries: &[Delivery]| {
         let bytes = deliveries.iter().map(|delivery| delivery.record.body().len() + 576).sum();
         let messages = deliveries.iter().enumerate().map(|(index, delivery)| {

@@ -107,7 +107,7 @@ impl<'a> Target<'a> {
         let query = &[("partition", partition.as_str()), ("from", &job.sequence.to_string()), ("max", "1")];
         let mut page: MessagePage =
             self.admin.get(Route { path: &["v1", "topics", &job.topic, "peek"], query }).ok()?;
-        page.messages.pop().filter(|message| message.sequence == job.sequence && message.id == job.id)
+        page.messages.pop().filter(|message| message.id == job.id && !message.past_retention)
     }
 
     pub(super) fn change(&self, change: &Change) -> Result<Committed<JobView>, Failure> {

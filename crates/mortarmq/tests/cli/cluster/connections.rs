@@ -32,7 +32,9 @@ impl Wire {
     fn try_open(node: &Broker) -> Result<Self, Frame> {
         let mut wire = Self(TcpStream::connect(&node.client_addr).expect("the node listens"));
         wire.0.set_read_timeout(Some(LONG)).expect("not zero");
-        wire.send(|out| Connect { token: b"", client_name: b"test" }.encode(out).expect("it fits"));
+        wire.send(|out| {
+            Connect { token: b"", client_name: b"test", wants_job_ids: false }.encode(out).expect("it fits")
+        });
         match wire.next() {
             Frame::Ok(Op::Connect) => {}
             refusal => return Err(refusal),

@@ -406,11 +406,11 @@ fn terminal_shows_a_table_whose_heading_comes_with_its_rows() {
     let (_folder, broker) = broker();
     broker.rows(&["topics", "create", "orders", "--partitions", "1"]);
     let published = broker.run_on_terminal(&["pub", "orders", "a\tb", "--count", "2"]);
-    let salt = &published.stdout.split_whitespace().nth(5).expect("an id")[..8];
-    let row = |seq| format!("        0         {seq}  {salt}-0000-8001-8000-00000000000{seq}\n");
+    let id_of = |seq: usize| published.stdout.split_whitespace().nth(2 + 3 * seq).expect("an id");
+    let row = |seq| format!("        0         {seq}  {}\n", id_of(seq));
     assert_eq!(published.stdout, format!("partition  sequence  id\n{}{}", row(1), row(2)));
     let peeked = broker.run_on_terminal(&["peek", "orders", "--from", "2"]);
-    let id = format!("{salt}-0000-8001-8000-000000000002");
+    let id = id_of(2);
     assert_eq!(
         peeked.stdout,
         format!("{:36}  partition  sequence  key  value\n{id}          0         2       a\\tb\n", "id")

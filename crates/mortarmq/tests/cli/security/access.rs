@@ -362,7 +362,7 @@ fn the_read_grant_shows_messages_and_metrics_and_changes_nothing() {
 fn rejected_clients_cannot_flood_the_log() {
     let mut asker = Asker::new();
     let mut hello = bytes::BytesMut::new();
-    Connect { token: b"wrong", client_name: b"flood" }.encode(&mut hello).expect("a frame");
+    Connect { token: b"wrong", client_name: b"flood", wants_job_ids: false }.encode(&mut hello).expect("a frame");
     let connect = |_| {
         let mut stream = TcpStream::connect(&asker.broker.client_addr).expect("the node listens");
         stream.write_all(&hello).expect("sent");

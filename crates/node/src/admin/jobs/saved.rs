@@ -1,6 +1,7 @@
 //! The values that a job has saved, which only the ledger has.
 
 use mortarmq_calls::{Failure, JobAddress, SavedValues};
+use mortarmq_shard::MessageLocation;
 use mortarmq_wire::ErrorCode;
 
 use crate::admin::Admin;
@@ -45,6 +46,12 @@ pub(in crate::admin) fn saved_response(
     let (ResponseKind::Saved(seq), Some(topic)) = (reading.kind, engine.base.state().topics.get(&reading.topic)) else {
         return Err(Failure::new(ErrorCode::UnknownJob, "the topic of this job has been deleted"));
     };
+
+    let job = MessageLocation { topic: reading.topic, partition: reading.partition, seq };
+    if engine.base.state().is_past_retention(job, engine.base.time()) {
+        saved.values.clear();
+        saved.is_complete = false;
+    }
 
     saved.is_complete &= seq >= topic.partitions[reading.partition.index()].kept.first_seq;
     Ok(saved)

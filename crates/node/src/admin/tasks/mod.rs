@@ -101,7 +101,7 @@ impl TaskRecords {
         if effect.event.kind == LedgerKind::Saved
             && let Some(SavedValue { name: WAITING_FOR, json, .. }) = SavedValue::decode(&effect.event.detail)
         {
-            self.parents.set((effect.topic, effect.partition, effect.event.first_seq), json, state.time);
+            self.parents.set(state, (effect.topic, effect.partition, effect.event.first_seq), json);
         }
     }
 

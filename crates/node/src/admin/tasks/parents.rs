@@ -8,6 +8,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use mortarmq_admin_api::MessageId;
 use mortarmq_calls::{Stall, WaitingParent};
 use mortarmq_delivery::JobState;
+use mortarmq_shard::State;
+use mortarmq_shard::job_ids::IdClaim;
 use mortarmq_shard::queue::QUEUE_GROUP;
 use mortarmq_types::{ClusterTime, Partition, Seq, TopicIncarnation};
 
@@ -34,7 +36,7 @@ struct Wait {
 /// Children with consecutive sequences.
 #[derive(Clone, Copy, Debug)]
 struct Run {
-    first: MessageId,
+    first: IdClaim,
     count: u64,
 }
 
@@ -47,24 +49,23 @@ struct Waiters<'a> {
 
 impl Parents {
     /// Replaces the children of a job by the ids in a JSON list.
-    pub(super) fn set(&mut self, job: Location, ids_json: &str, now: ClusterTime) {
+    pub(super) fn set(&mut self, state: &State, job: Location, ids_json: &str) {
         let before = self.waits.remove(&job);
         self.run_count -= before.as_ref().map_or(0, |wait| wait.children.len());
 
         let mut children: Vec<Run> = Vec::new();
         let ids: Vec<&str> = serde_json::from_str(ids_json).unwrap_or_default();
-        let mut ids: Vec<_> = ids.into_iter().filter_map(MessageId::parse).collect();
-        ids.sort_unstable_by_key(|id| (id.topic(), id.partition, id.sequence));
-        for id in ids {
+        let ids = ids.into_iter().filter_map(MessageId::parse);
+        for claim in ids.filter_map(|id| state.catalog.lineage.read_id(id.0)).collect::<BTreeSet<_>>() {
             match children.last_mut() {
-                Some(run) if run.id(run.count) == id => run.count += 1,
-                Some(_) | None => children.push(Run { first: id, count: 1 }),
+                Some(run) if run.claim(run.count) == claim => run.count += 1,
+                Some(_) | None => children.push(Run { first: claim, count: 1 }),
             }
         }
 
         if !children.is_empty() && self.run_count + children.len() <= RUNS_MAX {
             self.run_count += children.len();
-            self.waits.insert(job, Wait { since: before.map_or(now, |wait| wait.since), children });
+            self.waits.insert(job, Wait { since: before.map_or(state.time, |wait| wait.since), children });
         }
     }
 
@@ -91,7 +92,7 @@ impl TaskRecords {
     ) -> Vec<WaitingParent> {
         let mut by_topic = BTreeMap::<_, Vec<_>>::new();
         for (index, stall) in stalls.iter().enumerate() {
-            by_topic.entry(MessageId::new([0; 16], stall.topic.get(), 0, 1).topic()).or_default().push(index);
+            by_topic.entry(IdClaim::topic_bits(stall.topic)).or_default().push(index);
         }
 
         let mut found = BTreeMap::<_, Waiters<'_>>::new();
@@ -101,7 +102,7 @@ impl TaskRecords {
                 continue;
             }
             let stalls_of = |run: &Run| {
-                let mut indexes = by_topic.get(&run.first.topic())?.iter().copied();
+                let mut indexes = by_topic.get(&run.first.topic)?.iter().copied();
                 indexes.find(|index| run.stalled(&stalls[*index]).next().is_some())
             };
             let Some(stall) = wait.children.iter().find_map(stalls_of) else { continue };
@@ -113,6 +114,7 @@ impl TaskRecords {
             found.entry((job.0, stall)).or_insert(first).add(job, wait);
         }
 
+        let id_of = |claim| MessageId(base.state().catalog.lineage.write_id(claim)).to_string();
         let mut parents = Vec::new();
         for ((_, stall), Waiters { count, oldest, newest }) in found.into_iter().take(LISTED_MAX) {
             for ((topic, partition, seq), wait) in
@@ -124,7 +126,7 @@ impl TaskRecords {
                     id: message_id(base.state(), topic, partition, seq),
                     waited_s: base.time().since_ms(wait.since) / 1000,
                     stall,
-                    children: children.take(CHILDREN_MAX).map(|id| id.to_string()).collect(),
+                    children: children.take(CHILDREN_MAX).map(id_of).collect(),
                     parents: count,
                 });
             }
@@ -134,23 +136,23 @@ impl TaskRecords {
 }
 
 impl Run {
-    const fn id(self, index: u64) -> MessageId {
-        let mut id = self.first;
-        id.sequence += index;
-        id
+    fn claim(self, index: u64) -> IdClaim {
+        let mut claim = self.first;
+        claim.seq = claim.seq.plus(index);
+        claim
     }
 
     /// The children that a stall covers, last first, because those end last.
-    fn stalled(self, stall: &Stall) -> impl Iterator<Item = MessageId> {
+    fn stalled(self, stall: &Stall) -> impl Iterator<Item = IdClaim> {
         let indexes = match stall.job {
-            _ if !self.first.is_in_topic(stall.topic.get()) => 0..0,
+            _ if self.first.topic != IdClaim::topic_bits(stall.topic) => 0..0,
             None => 0..self.count,
-            Some((partition, seq)) => match seq.get().checked_sub(self.first.sequence) {
-                Some(index) if index < self.count && partition.get() == self.first.partition => index..index + 1,
+            Some((partition, seq)) => match seq.get().checked_sub(self.first.seq.get()) {
+                Some(index) if index < self.count && partition == self.first.partition => index..index + 1,
                 Some(_) | None => 0..0,
             },
         };
-        indexes.rev().map(move |index| self.id(index))
+        indexes.rev().map(move |index| self.claim(index))
     }
 }
 

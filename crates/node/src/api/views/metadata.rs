@@ -2,8 +2,7 @@
 
 pub use mortarmq_calls::{MetadataView, TopicMetadata};
 use mortarmq_shard::State;
-use mortarmq_shard::lineage::IdChange;
-use mortarmq_types::{Epoch, NodeId, Partition, TopicIncarnation};
+use mortarmq_types::{Epoch, NodeId};
 
 pub(crate) fn view(state: &State, leader: NodeId, leader_epoch: Epoch, names: &[String]) -> MetadataView {
     let topics = state
@@ -17,13 +16,7 @@ pub(crate) fn view(state: &State, leader: NodeId, leader_epoch: Epoch, names: &[
             has_priorities: topic.has_priorities(),
             created_epoch: topic.created_epoch,
             leader: state.is_sharded().then_some((leader, leader_epoch)),
-            id_changes: if names.len() == 1 { id_changes(state, *id) } else { Vec::new() },
         })
         .collect();
     MetadataView { leader, leader_epoch, topics }
-}
-
-fn id_changes(state: &State, topic: TopicIncarnation) -> Vec<IdChange> {
-    let partitions = (0..state.topics[&topic].partitions.len()).map(Partition::from_index);
-    partitions.flat_map(|partition| state.catalog.id_changes(topic, partition)).collect()
 }

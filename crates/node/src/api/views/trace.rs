@@ -1,14 +1,14 @@
 //! Builds a message's current status in each consumer group and link, for `GET /v1/topics/{topic}/trace` (P7).
 
-use mortarmq_admin_api::{JobState, TraceEvent, TraceStanding, link_name};
+use mortarmq_admin_api::{JobState, MessageId, TraceEvent, TraceStanding, link_name};
 use mortarmq_delivery::{GroupPartition, State as Standing};
-use mortarmq_shard::{Link, State};
+use mortarmq_shard::{Link, MessageLocation, State};
 use mortarmq_types::{ClusterTime, Partition, Seq, TopicIncarnation, TopicTime, mutant};
 
 /// The job id of a message; `None` before apply version 3.
 pub(crate) fn message_id(state: &State, topic: TopicIncarnation, partition: Partition, seq: Seq) -> Option<String> {
-    let cluster_id = state.catalog.issuer_of(mortarmq_shard::MessageLocation { topic, partition, seq })?;
-    Some(mortarmq_admin_api::MessageId::new(cluster_id, topic.get(), partition.get(), seq.get()).to_string())
+    state.catalog.lineage.cluster_id()?;
+    Some(MessageId(state.catalog.job_id(MessageLocation { topic, partition, seq })).to_string())
 }
 
 /// The state only knows that a message is settled; this looks up how in its history.

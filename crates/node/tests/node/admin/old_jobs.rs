@@ -1,7 +1,7 @@
 //! The status of jobs as days pass, and after the deletion of a group (P4, P6).
 
 use mortarmq_admin_api::JobState;
-use mortarmq_calls::{JobAddress, JobFilter, JobResponse, SavedValues, queries};
+use mortarmq_calls::{CatalogChange, JobAddress, JobFilter, JobResponse, SavedValues, queries};
 use mortarmq_node::{AdminOperation, QueryResponse, Request};
 use mortarmq_shard::ledger::SavedValue;
 use mortarmq_shard::{SettleKind, Times};
@@ -174,6 +174,42 @@ fn values_outlast_a_long_sleep_and_are_never_lost_in_silence() {
     jobs.retry(20);
     jobs.work("default", &SettleKind::Release);
     assert_eq!(jobs.saved(20), (0, false));
+}
+
+#[test]
+fn p4_named_group_waits_for_its_first_consumer() {
+    for (version, kept) in [(5, 0), (6, 3)] {
+        let mut jobs = Jobs::new(version, &json!({}));
+        let create =
+            CatalogChange::CreateGroup { topic: jobs.topic, group: "audit".into(), options: serde_json::Map::new() };
+        jobs.rig.admin(AdminOperation::Catalog(create)).unwrap().result.unwrap();
+        jobs.enqueue(3);
+        jobs.work("default", &succeed());
+
+        jobs.pass_days(30);
+        assert_eq!(jobs.work("audit", &succeed()), kept, "at {version}");
+    }
+}
+
+#[test]
+fn job_behind_a_long_delay_is_not_served_after_its_retention() {
+    let mut jobs = Jobs::new(6, &json!({"preset": "jobs"}));
+    let delayed = publish_timed(jobs.topic, 0, 0..1, b"", Times { delay_ms: 365 * DAY_MS, ttl_ms: 0 });
+    jobs.rig.request(CONNECTION, vec![delayed]).unwrap();
+    jobs.enqueue(1);
+    let values = vec![SavedValue { number: 1, name: "page", json: "7" }.encode().unwrap()];
+    jobs.work_in_steps("default", &[&SettleKind::Save { values, is_advanced: false }, &succeed()]);
+
+    for (days, is_served) in [(6, true), (2, false)] {
+        jobs.pass_days(days);
+        assert_eq!(jobs.status(2).result.is_some(), is_served);
+        assert_eq!(jobs.saved(2), (is_served.into(), is_served));
+
+        let peek = queries::Peek { topic: "orders".into(), partition: Partition::ZERO, from: Seq::FIRST, max: 2 };
+        let QueryResponse::Peek(page) = jobs.rig.query(peek.into()).unwrap().result.unwrap() else { panic!() };
+        let have_values: Vec<_> = page.messages.iter().map(|message| !message.value.is_empty()).collect();
+        assert_eq!(have_values, [true, is_served]);
+    }
 }
 
 #[test]

@@ -134,11 +134,15 @@ impl PeerStatuses {
     }
 
     pub(crate) fn zone(&self, node: NodeId) -> Option<String> {
-        self.findings().zones.get(&node)?.clone()
+        self.findings.lock().unwrap_or_else(PoisonError::into_inner).zones.get(&node)?.clone()
     }
 
     pub(crate) fn findings(&self) -> PeerFindings {
-        self.findings.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        let own = release_numbers(env!("CARGO_PKG_VERSION"));
+        let is_behind = |peer: &Peer| peer.metadata.as_ref().is_none_or(|it| release_numbers(&it.version) < own);
+        let behind = self.lock().iter().filter(|(_, peer)| is_behind(peer)).map(|(node, _)| *node).collect();
+
+        PeerFindings { behind, ..self.findings.lock().unwrap_or_else(PoisonError::into_inner).clone() }
     }
 
     /// Records a peer's heartbeat. Returns `true` the first time that the peer turns out to share this node's storage device.

@@ -86,7 +86,7 @@ pub(crate) const AUTH_ROWS: &[Row] = &[
 ];
 
 fn connect_with(token: &[u8]) -> BytesMut {
-    frame(|out| Connect { token, client_name: b"" }.encode(out).expect("it fits"))
+    frame(|out| Connect { token, client_name: b"", wants_job_ids: false }.encode(out).expect("it fits"))
 }
 
 /// A connection that may only consume, and its topic handle.

@@ -108,7 +108,9 @@ impl Node {
 
     fn client_with(&self, token: &[u8]) -> Client {
         let mut client = self.before_connect();
-        client.send(|out| Connect { token, client_name: b"refusals" }.encode(out).expect("it fits"));
+        client.send(|out| {
+            Connect { token, client_name: b"refusals", wants_job_ids: false }.encode(out).expect("it fits")
+        });
         assert_eq!(client.ok().0, Op::Connect);
         client
     }

@@ -286,7 +286,7 @@ pub(crate) fn settle_item(message: &Received, kind: SettleKind) -> SettleItem<'s
 }
 
 pub(crate) fn connect_frame(out: &mut BytesMut) {
-    Connect { token: b"", client_name: b"test" }.encode(out).expect("it fits");
+    Connect { token: b"", client_name: b"test", wants_job_ids: false }.encode(out).expect("it fits");
 }
 
 pub(crate) fn declare_frame(out: &mut BytesMut, topic: &str, options: &str) {

@@ -85,6 +85,7 @@ fn compare_catalog(model: &Model, state: &State) -> Verdict {
             is_placeholder: false,
             is_task: topic.settings.preset() == mortarmq_shard::settings::Preset::Jobs,
             rewinds: Vec::new(),
+            sealed_after: None,
             is_locked: state.topics.get(id).is_some_and(|topic| topic.lifetime.lock.is_some()),
             id: *id,
             owner: topic.owner.clone(),

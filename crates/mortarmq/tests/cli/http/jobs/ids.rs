@@ -1,5 +1,6 @@
 //! Job ids, the retry of one job, and the preset `jobs`.
 
+use mortarmq_admin_api::MessageId;
 use serde_json::json;
 
 use super::{enqueue, queue};
@@ -109,4 +110,29 @@ fn preset_jobs_retries_for_a_day() {
         assert_fields(&group["settings"], json!({"order": "none", "max_attempts": 40}));
         assert_eq!(group["total_backoff_ms"], 104_894_000);
     }
+}
+
+#[test]
+fn a_producer_reads_only_the_results_whose_ids_it_has() {
+    let cluster = Cluster::secured(1, &[]);
+    let mail = cluster.apis[0].create("mail", json!({"partitions": 1}));
+    let web = cluster.apis[0].create_user("web", json!([{"action": "produce", "patterns": ["mail"]}]));
+    let [other, own] = [(); 2].map(|()| enqueue(&web.topic("mail")));
+    for _ in 0..2 {
+        super::ack_with(&mail, &mail.take(""), r#"{"result": "secret"}"#).expect(204);
+    }
+    assert_eq!(web.get(&own).expect(200).json()["result"], "secret");
+
+    let id = |route: &str| MessageId::parse(&route["/v1/jobs/".len()..]).expect("an id").0;
+    assert!((id(&own) ^ id(&other)).count_ones() > 20, "{own} resembles {other}");
+    for near in [id(&own) - 1, id(&own) + 1, id(&own) ^ 1 << 60] {
+        web.get(&format!("/v1/jobs/{}", MessageId(near))).expect_any(&[400, 404]);
+    }
+
+    for route in ["/jobs/0/0", "/jobs/0/0?wait=1s", "/trace?partition=0&sequence=1"] {
+        let text = web.topic("mail").get(route).expect(200).text;
+        assert!(!text.contains("secret") && !text.contains(&MessageId(id(&other)).to_string()), "{text}");
+    }
+    web.topic("mail").get("/jobs/0/0/progress").expect(403);
+    assert_eq!(super::status(&mail, 0)["result"], "secret");
 }

@@ -79,7 +79,8 @@ impl Queue {
     }
 
     fn id_of(&self, job: &Delivery) -> String {
-        MessageId::new([0; 16], self.topic.get(), job.partition.get(), job.seq.get()).to_string()
+        let message = mortarmq_shard::MessageLocation { topic: self.topic, partition: job.partition, seq: job.seq };
+        MessageId(mortarmq_shard::Catalog::default().job_id(message)).to_string()
     }
 
     /// The children for which some parent waits in vain.

@@ -462,7 +462,7 @@ impl Model {
             | Command::PurgeTopic { .. }
             | Command::CancelTree(_)
             | Command::CloseCancel(_) => too_new(),
-            Command::SetClusterId(_) => unreachable!("no history sets a cluster id"),
+            Command::SetClusterId(_) | Command::SetIdKey(_) => unreachable!("no history sets a cluster id"),
             Command::Placement(_) => unreachable!("no history adds a shard"),
             Command::Family(_) => unreachable!("`contract::families` moves topics without the model"),
             Command::Commit(commit) => self.commit(commit, seen),
