@@ -105,7 +105,7 @@ impl JournalBatchWriter {
     /// # Errors
     /// A disk error. The process reports it and exits (failure rule 2).
     pub fn release(&mut self, log_index: u64, keep_bytes: u64, spares: Spares) -> Result<Released, JournalError> {
-        if spares == Spares::Erase && self.disk_space.is_ample() {
+        if spares == Spares::Erase {
             match self.journal.discard_files() {
                 Ok(()) => self.journal.mark_newest()?,
                 Err(JournalError::DiskFull { .. }) => {}
