@@ -48,7 +48,7 @@ pub use jobs::{
 };
 pub use limits::{Limits, Permit};
 pub use links::Parent;
-pub use messages::{Message, Messages, Publish, Receive, Stored, Visibility, random_id};
+pub use messages::{Message, Messages, Publish, Receive, Stored, Visibility, check_delay, random_id};
 pub use mortarmq_schema as schema;
 pub use pipeline::Pipeline;
 pub use profiles::QueueEdit;

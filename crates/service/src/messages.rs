@@ -276,11 +276,6 @@ impl Queue {
     ) -> Result<(Position, Vec<Settlement>), Failure> {
         caller.require(Action::Consume, topic)?;
         check_group(group)?;
-        for (_, kind) in items {
-            if let SettleKind::Postpone { delay_ms } = kind {
-                check_delay(*delay_ms)?;
-            }
-        }
         // A leader of 0.5.0 would fail to decode these, or store them as values that it cannot read.
         if items.iter().any(|(_, kind)| kind.apply_version() >= Rule::SavesDropAndPage.version()) {
             self.require(Rule::SavesDropAndPage)?;
@@ -476,7 +471,10 @@ pub(crate) fn check_times(times: Times) -> Result<(), Failure> {
 }
 
 /// Refuses a timestamp in place of a delay.
-pub(crate) fn check_delay(delay_ms: u64) -> Result<(), Failure> {
+///
+/// # Errors
+/// `MALFORMED_PAYLOAD`.
+pub fn check_delay(delay_ms: u64) -> Result<(), Failure> {
     let is_near_now =
         || UNIX_EPOCH.elapsed().is_ok_and(|now| now.as_millis().abs_diff(delay_ms.into()) < YEAR_MS.into());
     if delay_ms > YEAR_MS && is_near_now() {

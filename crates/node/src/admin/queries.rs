@@ -3,10 +3,10 @@
 use mortarmq_admin_api::StatsView;
 use mortarmq_calls::refusal::check_partition;
 use mortarmq_calls::{Failure, PeekView, PeekedMessage, QueryResponse};
+use mortarmq_shard::Topic;
 use mortarmq_shard::exchange::ExchangeId;
 use mortarmq_shard::names::dead_letter_name;
 use mortarmq_shard::record::open_record;
-use mortarmq_shard::{MessageLocation, Topic};
 use mortarmq_types::{NodeId, Partition, Position, Seq, TopicIncarnation, mutant};
 use mortarmq_wire::{ErrorCode, RecordBody};
 
@@ -174,13 +174,11 @@ impl Admin {
 
 fn messages_response(base: &Base, reading: &PendingRead, mut messages: Vec<PeekedMessage>) -> QueryResponse {
     let state = base.state();
+    let is_past_retention = state.past_retention(reading.topic, reading.partition, base.time());
     for message in &mut messages {
-        let (topic, partition, seq) = (reading.topic, reading.partition, Seq::new(message.sequence));
-        message.id = trace::message_id(state, topic, partition, seq);
-
-        if matches!(reading.kind, ResponseKind::Messages)
-            && state.is_past_retention(MessageLocation { topic, partition, seq }, base.time())
-        {
+        let seq = Seq::new(message.sequence);
+        message.id = trace::message_id(state, reading.topic, reading.partition, seq);
+        if matches!(reading.kind, ResponseKind::Messages) && is_past_retention(seq) {
             message.withhold();
         }
     }

@@ -89,7 +89,7 @@ pub(super) fn trace_response(
 
     let mut view = TraceView { events, standing: status, message_id, due_at_ms: None };
     add_due_times(&engine.base, &mut view, location);
-    if engine.base.state().is_past_retention(location, engine.base.time()) {
+    if engine.base.state().past_retention(topic, partition, engine.base.time())(seq) {
         remove_error_texts(&mut view);
     }
     Ok(QueryResponse::Trace(view))

@@ -64,6 +64,19 @@ impl Queue {
     pub async fn retry_job(
         &self,
         caller: &Caller,
+        job: JobAddress,
+        from_step: Option<&str>,
+    ) -> Result<(Position, JobResponse), Failure> {
+        let has_id = job.is_from_id();
+        let (position, mut response) = self.redrive_job(caller, job, from_step).await?;
+
+        hide_texts(caller, &self.catalog(), &mut response, has_id);
+        Ok((position, response))
+    }
+
+    async fn redrive_job(
+        &self,
+        caller: &Caller,
         mut job: JobAddress,
         from_step: Option<&str>,
     ) -> Result<(Position, JobResponse), Failure> {

@@ -8,13 +8,13 @@
 //! For the same reason, only a job's first death counts as an end. Under the default retention, a redriven job holds its history
 //! until it is settled. So does a job that an unsettled [parent](crate::parents) names, under any age limit.
 
+use std::cell::LazyCell;
 use std::sync::Arc;
 
 use mortarmq_delivery::JobState;
 use mortarmq_types::{ClusterTime, GroupId, Partition, Seq, TopicIncarnation, TopicTime};
 
 use super::{Kept, Retention};
-use crate::effect::MessageLocation;
 use crate::ledger::LedgerKind;
 use crate::queue::QUEUE_GROUP;
 use crate::rule::Rule;
@@ -92,22 +92,29 @@ impl State {
         below
     }
 
-    /// Whether a task's job has outlived its retention, and is stored only because an earlier message of its partition must stay.
-    #[must_use]
-    pub fn is_past_retention(&self, job: MessageLocation, time: ClusterTime) -> bool {
-        let MessageLocation { topic: id, partition, seq } = job;
-        let Some(topic) = self.topics.get(&id).filter(|topic| self.keeps_jobs(topic)) else { return false };
-        let Some(stored) = topic.partitions.get(partition.index()) else { return false };
-        let (retention, now) = (self.retention(topic), self.now_at(topic, time).cluster);
+    /// A test for the jobs of a task's partition that have outlived their retention, and are stored only because an earlier one must stay.
+    pub fn past_retention(
+        &self,
+        id: TopicIncarnation,
+        partition: Partition,
+        time: ClusterTime,
+    ) -> impl Fn(Seq) -> bool {
+        let topic = self.topics.get(&id).filter(|topic| self.keeps_jobs(topic) && !topic.groups.is_empty());
+        let aged = topic.and_then(|topic| {
+            let (retention, now) = (self.retention(topic), self.now_at(topic, time).cluster);
+            let stored = topic.partitions.get(partition.index())?;
+            Some((topic, retention.beyond_age(stored, now)?.min(retention.first_recent_end(stored, now))))
+        });
+        // This search visits every topic.
+        let kept_for_parents = LazyCell::new(move || self.first_kept_for_parents(id, partition));
 
-        let is_settled = |group: &String| {
-            self.job(id, group, partition, seq, time).ok().is_none_or(|status| status.state == JobState::Settled)
-        };
-        retention.beyond_age(stored, now).is_some_and(|below| seq < below)
-            && seq < retention.first_recent_end(stored, now)
-            && !topic.groups.is_empty()
-            && topic.groups.keys().all(is_settled)
-            && self.first_kept_for_parents(id, partition).is_none_or(|kept| seq < kept)
+        move |seq| {
+            let is_settled = |group: &String| {
+                self.job(id, group, partition, seq, time).ok().is_none_or(|status| status.state == JobState::Settled)
+            };
+            aged.is_some_and(|(topic, below)| seq < below && topic.groups.keys().all(is_settled))
+                && kept_for_parents.is_none_or(|kept| seq < kept)
+        }
     }
 
     fn reopen_history(&mut self, id: GroupId, partition: Partition, seq: Seq) -> &mut Kept {

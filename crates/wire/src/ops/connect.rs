@@ -24,17 +24,18 @@ impl<'a> Connect<'a> {
     /// Decodes the payload.
     ///
     /// # Errors
-    /// Fails if the version is unsupported (checked first), a field is missing, or a flag is unknown.
+    /// Fails if the version is unsupported (checked first), a field is missing, or `client_flags` is not 0.
     pub fn decode(payload: &'a [u8]) -> Result<Self, DecodeError> {
         let mut reader = Reader::new(payload);
         let version = reader.u8("protocol_version")?;
         if version != WIRE_VERSION {
             return Err(DecodeError::UnsupportedVersion { found: version });
         }
-        let wants_job_ids = reader.flags("client_flags", FLAG_JOB_IDS)? != 0;
+        reader.flags("client_flags", 0)?;
         let token = reader.bytes16("token")?;
         reader.u32("reserved")?;
-        Ok(Self { token, client_name: reader.bytes8("client_name")?, wants_job_ids })
+        let client_name = reader.bytes8("client_name")?;
+        Ok(Self { token, client_name, wants_job_ids: reader.rest().starts_with(JOB_IDS) })
     }
 
     /// Appends the complete frame to `out`.
@@ -44,10 +45,13 @@ impl<'a> Connect<'a> {
     pub fn encode(&self, out: &mut BytesMut) -> Result<(), EncodeError> {
         let mut writer = FrameWriter::frame(out, Op::Connect);
         writer.u8(WIRE_VERSION);
-        writer.u16(if self.wants_job_ids { FLAG_JOB_IDS } else { 0 });
+        writer.u16(0);
         writer.bytes16("token size in bytes", self.token);
         writer.u32(0);
         writer.bytes8("client_name size in bytes", self.client_name);
+        if self.wants_job_ids {
+            writer.raw(JOB_IDS);
+        }
         writer.finish()
     }
 }
@@ -102,7 +106,8 @@ impl<'a> ConnectOk<'a> {
     }
 }
 
-const FLAG_JOB_IDS: u16 = 1 << 1;
+/// A node of 0.5.0 ignores it, whereas it would refuse a flag.
+const JOB_IDS: &[u8] = b"job_ids";
 
 #[cfg(test)]
 mod tests {

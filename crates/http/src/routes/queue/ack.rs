@@ -257,6 +257,7 @@ fn postponement(parameters: &Parameters, extend: &str, reason: Option<&str>) -> 
 
     let delay_ms = parameters.number_unless_empty("delay_ms", 0..=AGE_MAX_MS)?;
     let delay_ms = delay_ms.ok_or_else(|| Refusal::parameter("delay_ms required: how long to postpone the message"))?;
+    mortarmq_service::check_delay(delay_ms)?;
     Ok(SettleKind::Postpone { delay_ms })
 }
 

@@ -17,7 +17,7 @@ use mortarmq_calls::refusal::{failure, unknown_topic};
 use mortarmq_calls::{Failure, JobAddress, JobChange, JobPositions, JobResponse, JobSummary, QueryResponse};
 use mortarmq_delivery::{DropReason, JobState as DeliveryState, JobStatus};
 use mortarmq_shard::command::CancelTree;
-use mortarmq_shard::{ChangeJob, Command, JobAction, JobCode, MessageLocation, Outcome, Refusal, State};
+use mortarmq_shard::{ChangeJob, Command, JobAction, JobCode, Outcome, Refusal, State};
 use mortarmq_types::{ClusterTime, GroupId, KeyHash, Partition, Seq};
 use mortarmq_wire::{ErrorCode, Subcode};
 
@@ -145,10 +145,6 @@ impl Job {
         JobKey { topic, partition, seq, group: self.group(state).unwrap_or(GroupId::ZERO) }
     }
 
-    const fn location(&self) -> MessageLocation {
-        MessageLocation { topic: self.topic, partition: self.partition, seq: self.seq }
-    }
-
     fn offset(&self) -> u64 {
         self.seq.get().saturating_sub(1)
     }
@@ -181,7 +177,8 @@ impl Admin {
         response.warnings.extend(view::group_warning(state, &job));
 
         let first_retained = state.topics[&job.topic].partitions[job.partition.index()].kept.history_from;
-        let is_over = job.seq < first_retained || state.is_past_retention(job.location(), engine.base.time());
+        let is_over =
+            job.seq < first_retained || state.past_retention(job.topic, job.partition, engine.base.time())(job.seq);
         let is_trimmed = is_over && timing != Timing::Woken;
         let needs_read = has_history(status) || view::is_held(status) || view::needs_key(state, &job, status);
         let ended_in = job.group(state).filter(|_| status.state == DeliveryState::Settled);

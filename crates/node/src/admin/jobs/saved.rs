@@ -1,7 +1,6 @@
 //! The values that a job has saved, which only the ledger has.
 
 use mortarmq_calls::{Failure, JobAddress, SavedValues};
-use mortarmq_shard::MessageLocation;
 use mortarmq_wire::ErrorCode;
 
 use crate::admin::Admin;
@@ -47,8 +46,7 @@ pub(in crate::admin) fn saved_response(
         return Err(Failure::new(ErrorCode::UnknownJob, "the topic of this job has been deleted"));
     };
 
-    let job = MessageLocation { topic: reading.topic, partition: reading.partition, seq };
-    if engine.base.state().is_past_retention(job, engine.base.time()) {
+    if engine.base.state().past_retention(reading.topic, reading.partition, engine.base.time())(seq) {
         saved.values.clear();
         saved.is_complete = false;
     }
