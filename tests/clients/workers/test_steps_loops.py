@@ -41,14 +41,18 @@ def test_a_round_waits_for_its_children_and_the_losers_of_its_races(steps):
 def test_a_loop_refuses_what_a_resume_would_lose(steps):
     steps.serve()
     follow_up = op("follow_up", task="child", script=[])
-    for script, phrase in [(loop("a", 2, follow_up), "follow-ups are pending"), (loop("a/b", 1), "cannot name a loop")]:
+    for script, phrase in [
+        (loop("a", 2, follow_up), "follow-ups are pending"),
+        (loop("a/b", 1), "cannot name a loop"),
+        (loop("a", 2, op("save", name="count", value=1)), "cannot be saved in a round"),
+    ]:
         status = steps.death(steps.enqueue(script))
         assert (status["attempts"], phrase in status["last_error"]) == (1, True)
 
 
 def test_a_round_that_changes_a_variable_outside_it_is_refused(steps):
     steps.serve()
-    cases = [{"change": it} for it in ("results", "total", "seen", "by_id", "groups")]
+    cases = [{"change": it} for it in ("results", "total", "seen", "by_id", "groups", "agent")]
     cases += [{"change": it, "size": 5000} for it in ("results", "by_id")]
     # The resume skips this step, so only the run that is suspended sees the change.
     cases.append({"change": "results", "in_step": True, "script": [sleep("nap", 30)]})
@@ -66,11 +70,9 @@ def test_a_round_may_change_its_own_variables_those_of_a_module_and_a_logger(ste
     assert [steps.result(job) for job in jobs] == [["collected"]] * 2
 
 
-def test_a_step_that_was_saved_for_another_cursor_is_refused(steps, style):
+def test_a_step_that_was_saved_for_another_cursor_is_refused(steps):
     steps.serve()
-    cases = [{}, {"passes": True}, {"fails": True}]
-    # Python passes a member as an argument, and TypeScript can only capture its object.
-    cases += [{"in_object": True}] if style == "typescript" else []
+    cases = [{}, *({it: True} for it in ("passes", "fails", "in_object", "in_list", "starts"))]
     for job in steps.enqueue_all([[op("pages", name="fetch", **case)] for case in cases]):
         status = steps.death(job)
         assert re.search("step .fetch. .* cursor .page.* in its name, or move .* before `load`", status["last_error"])
@@ -93,6 +95,12 @@ def test_only_a_step_between_the_load_and_the_save_of_a_cursor_saves_its_inputs(
     steps.result(job)
     saved = steps.saved(job)
     assert (saved["before"], "digests" in saved["between"], saved["after"]) == (1, True, 3)
+
+
+def test_a_round_loads_what_the_job_has_saved(steps):
+    steps.serve()
+    job = steps.enqueue(op("save", name="limit", value=5), op("load_in_round", name="limit"))
+    assert steps.result(job) == [None, 5]
 
 
 def test_a_stopping_worker_hands_a_loop_over_between_rounds(steps):

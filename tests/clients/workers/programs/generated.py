@@ -9,6 +9,7 @@ import contextvars
 import itertools
 import os
 import sqlite3
+from collections import UserDict
 from concurrent import futures
 from contextlib import closing, suppress
 from dataclasses import dataclass, field, replace
@@ -105,7 +106,8 @@ class Interpreter:
         self.db = db
         self.turn = f"{os.getpid()}.{next(turns)}"
         """Names this run of the function."""
-        self.children = {}
+        # A round that changed a dict would be refused.
+        self.children = UserDict()
 
     def record(self, event, **fields):
         record(event, tag=self.tag, turn=self.turn, **fields)

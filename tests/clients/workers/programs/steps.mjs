@@ -22,6 +22,11 @@ const tasks = new Map();
 let tokens = 0;
 const moduleCache = [];
 
+class Agent {
+  history = [];
+  calls = 0;
+}
+
 class CodedError extends Error {
   name = "CodedError";
 
@@ -111,6 +116,7 @@ class Interpreter {
     const by_id = { ...results };
     const cache = moduleCache;
     const logger = { lines: 0, log: () => logger.lines++ };
+    const agent = new Agent();
     let total = 0;
 
     function makeChange() {
@@ -120,7 +126,9 @@ class Interpreter {
       if (change === "seen") seen.add(1);
       if (change === "by_id") by_id[size] = 1;
       if (change === "groups") groups.all.push(1);
+      if (change === "agent") agent.history.push(1);
       if (change !== "harmless") return;
+      agent.calls++;
       own.push(results.length, total);
       cache.push(tokens++);
       logger.log();
@@ -136,7 +144,7 @@ class Interpreter {
   }
 
   /** A loop with a cursor, in which each page has a run of its own. `name` may have `{page}`. */
-  async pages({ name, passes, in_object, fails }) {
+  async pages({ name, passes, in_object, in_list, starts, fails }) {
     let page = (await this.step.load("page")) ?? 0;
     const user = "ada";
     // Neither function uses the cursor, although both have its name.
@@ -152,7 +160,11 @@ class Interpreter {
       const state = { page };
       let action = passes ? () => fetch(page) : () => fetchCurrent();
       if (in_object) action = () => fetch(state.page);
-      await this.step.run(name.replace("{page}", page), action).catch(() => {});
+      const batch = [page];
+      if (in_list) action = () => fetch(batch);
+      if (starts)
+        await this.step.start(name, tasks.get("child"), { script: [{ do: "save", name: "page", value: page }] });
+      else await this.step.run(name.replace("{page}", page), action).catch(() => {});
       await this.step.save("page", ++page);
       await this.step.sleep(`nap-${page}`, 30);
     }
@@ -163,6 +175,10 @@ class Interpreter {
   async checkpoint() {
     const offset = (await this.step.load("offset")) ?? 0;
     return this.step.run("copy", () => this.step.save("offset", offset + 1).then(() => offset));
+  }
+
+  load_in_round({ name }) {
+    return this.step.loop("rounds", 0, async () => this.step.done(await this.step.load(name)));
   }
 
   save({ name, value }) {

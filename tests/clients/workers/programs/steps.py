@@ -14,6 +14,7 @@ import logging
 import os
 import signal
 import time
+from collections import UserDict
 from concurrent.futures import FIRST_COMPLETED, ThreadPoolExecutor, wait
 from contextlib import suppress
 from datetime import UTC, datetime
@@ -29,6 +30,11 @@ app = App()
 tasks = {}
 tokens = itertools.count()
 module_cache = []
+
+
+class Agent:
+    def __init__(self):
+        self.history, self.calls = [], 0
 
 
 class CodedError(Exception):
@@ -78,7 +84,8 @@ def enqueuer(task, key=None, unique_key=None, delay_ms=None):
 class Interpreter:
     def __init__(self):
         self.job = current_job().id
-        self.handles = {}
+        # A round that changed a dict would be refused.
+        self.handles = UserDict()
 
     async def perform(self, script):
         return [await self.perform_one(op) for op in script]
@@ -132,7 +139,7 @@ class Interpreter:
     def do_collect(self, change, script=(), size=0, in_step=False):
         """A loop whose first round makes a `change` outside its state, and then performs the script."""
         results, seen, by_id, groups = [0] * size, set(), dict.fromkeys(range(size), 0), {"all": []}
-        total, cache, logger = 0, module_cache, logging.getLogger("collect")
+        total, cache, logger, agent = 0, module_cache, logging.getLogger("collect"), Agent()
 
         def make_change(given):
             nonlocal total
@@ -148,7 +155,10 @@ class Interpreter:
                     by_id[size] = 1
                 case "groups":
                     groups["all"].append(1)
+                case "agent":
+                    agent.history.append(1)
                 case "harmless":
+                    agent.calls += 1
                     own.append(len(results))
                     given.append(1)
                     cache.append(1)
@@ -163,7 +173,7 @@ class Interpreter:
         blocking = functools.partial(lambda given, state: complete(function(given, state)), module_cache)
         return call(step, "loop", "rounds", functools.partial(function, module_cache) if IS_ASYNC else blocking, 0)
 
-    async def do_pages(self, name, passes=False, fails=False):
+    async def do_pages(self, name, passes=False, fails=False, in_object=False, in_list=False, starts=False):
         """A loop with a cursor, in which each page has a run of its own. `name` may have `{page}`."""
         page, user = await call(step, "load", "page") or 0, "ada"
         await call(step, "run", "login", lambda: user)
@@ -175,8 +185,13 @@ class Interpreter:
 
         while page < 3:
             arguments = (fetch, page) if passes else (lambda: fetch(page),)  # noqa: B023
+            if in_object or in_list:
+                arguments = (len, {"page": page} if in_object else [page])
             with suppress(CodedError):
-                await call(step, "run", name.format(page=page), *arguments)
+                if starts:
+                    await call(step, "start", name, tasks["child"], [{"do": "save", "name": "page", "value": page}])
+                else:
+                    await call(step, "run", name.format(page=page), *arguments)
             page += 1
             await call(step, "save", "page", page)
             await call(step, "sleep", f"nap-{page}", 0.03)
@@ -191,6 +206,12 @@ class Interpreter:
             return offset
 
         return await call(step, "run", "copy", copy if IS_ASYNC else lambda: complete(copy()))
+
+    def do_load_in_round(self, name):
+        async def function(_):
+            return step.done(await call(step, "load", name))
+
+        return call(step, "loop", "rounds", function if IS_ASYNC else lambda state: complete(function(state)), 0)
 
     def do_save(self, name, value):
         return call(step, "save", name, value)

@@ -80,6 +80,8 @@ class _Context:
     may_pause: bool = True
     """A job has one sleep or wait at a time, so only the first of concurrent branches has any."""
     is_concurrent: bool = False
+    may_save: bool = True
+    """A round of a loop cannot."""
 
     def inner(self, **changes: bool) -> "_Context":
         return replace(self, depth=self.depth + 1, **changes)
@@ -108,6 +110,7 @@ class _Generator:
             for name, weight in self._weights.items()
             if (name not in _NESTING or context.depth < _DEPTH_MAX)
             and (name not in _PAUSING or context.may_pause)
+            and (name not in ("cursor", "reused_name") or context.may_save)
             # Timing would decide whether it is pending at the save of another branch.
             and (name != "follow_up" or not context.is_concurrent)
         }
@@ -155,7 +158,7 @@ class _Generator:
         return [self._op("cursor", times=3, reuses=True, body=[self._op("run")])]
 
     def _loop(self, context: _Context) -> list[Op]:
-        return [self._op("loop", times=self._rng.randint(2, 3), body=self._body(context.inner()))]
+        return [self._op("loop", times=self._rng.randint(2, 3), body=self._body(context.inner(may_save=False)))]
 
     def _together(self, context: _Context) -> list[Op]:
         if context.may_fail and self._chance(0.3):

@@ -304,6 +304,9 @@ async def _wait(step: OpenStep, jobs: Any, timeout: Duration | None, return_exce
 async def _save(step: OpenStep, value: object) -> None:
     step.is_cursor = True
     async with step:
+        if step.round:
+            problem = f"{step.own_name!r} cannot be saved in a round of a loop, whose end would drop it"
+            raise Reject(f"{problem}; keep it in the loop's state, or in that of a nested loop")
         step.steps.check_no_follow_ups(step.name)
         await step.find("value")
         step.steps.values.catch_up()
@@ -315,6 +318,8 @@ async def _save(step: OpenStep, value: object) -> None:
 
 
 async def _load(step: OpenStep, default: object) -> Any:
+    # No round can save a value, so it has no prefix.
+    step.name = step.own_name
     try:
         check_name(step)
         saved = step.steps.tagged(step.name, await step.read(step.name), "value")

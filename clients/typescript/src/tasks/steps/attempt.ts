@@ -238,6 +238,8 @@ export class Steps implements Step {
         return ids;
       };
 
+      if (call === "start") await this.#run.compareInput(turn.name, inputs[0], saved !== undefined);
+
       // The broker saves the value, so the order has a name of its own.
       const orderName = hiddenName(turn.name, "order");
       await this.#saved.fetch(orderName);

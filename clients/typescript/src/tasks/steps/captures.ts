@@ -1,5 +1,6 @@
 /** The variables of a run that a function captures. A resume creates them anew, and so loses their changes. */
 
+import { EventEmitter } from "node:events";
 import { types } from "node:util";
 
 import { scopesOf, type Closure } from "./closures.js";
@@ -67,7 +68,7 @@ export class Captures {
     return found;
   }
 
-  /** Its variables by name. Of a plain object, these are the members that it reads, such as `state.page`. */
+  /** Its variables by name. Of a plain object, these are the members that it names, such as `state.page`, if any. */
   inputsOf(root: unknown): [name: string, value: unknown][] {
     return this.#variablesOf(root).flatMap((variable): [string, unknown][] => {
       const { name, value, code } = variable;
@@ -75,6 +76,7 @@ export class Captures {
       if (!isPlain(value)) return [[name, value]];
 
       const keys = code.match(new RegExp(String.raw`(?<=${wordOf(name)}\??\.)[\w$]+`, "g")) ?? [];
+      if (keys.length === 0) return [[name, value]];
       return valuesOf(value, keys).map((member, index) => [`${name}.${keys[index]}`, member]);
     });
   }
@@ -93,6 +95,7 @@ export class Captures {
   #watchContents(value: unknown): (() => boolean)[] {
     const tests = [];
     const values = [value];
+    if (!this.#lastingValues.has(value as object) && !isContainer(value)) values.push(...collectionsIn(value));
     for (const it of values) {
       if (this.#lastingValues.has(it as object) || !isContainer(it)) continue;
       const size = sizeOf(it);
@@ -188,7 +191,7 @@ function isCollection(value: unknown): value is Collection {
   return Array.isArray(value) || types.isMap(value) || types.isSet(value);
 }
 
-function isPlain(value: unknown): value is object {
+export function isPlain(value: unknown): value is object {
   if (typeof value !== "object" || value === null) return false;
   if (types.isProxy(value) || types.isModuleNamespaceObject(value)) return false;
   // A test runner can have an `Object` of its own.
@@ -199,6 +202,13 @@ function isPlain(value: unknown): value is object {
 /** An instance of another class, or an object with methods, may be a client or a logger, which changes itself. */
 function isContainer(value: unknown): value is object {
   return isCollection(value) || (isPlain(value) && !itemsOf(value).some((it) => typeof it === "function"));
+}
+
+/** The numbers and texts of an object may count calls or hold a token, but its public collections collect something. */
+function collectionsIn(value: unknown): unknown[] {
+  if (typeof value !== "object" || value === null || types.isProxy(value) || value instanceof EventEmitter) return [];
+  const keys = Object.keys(value).filter((key) => !key.startsWith("_"));
+  return valuesOf(value, keys).filter(isCollection);
 }
 
 function sizeOf(container: object): number {
@@ -214,7 +224,7 @@ function itemsOf(container: object): unknown[] {
 }
 
 /** Calls no getter. */
-function valuesOf(owner: object, keys: Iterable<string>): unknown[] {
+export function valuesOf(owner: object, keys: Iterable<string>): unknown[] {
   return Array.from(keys, (key): unknown => Object.getOwnPropertyDescriptor(owner, key)?.value);
 }
 

@@ -9,6 +9,7 @@ import { types } from "node:util";
 
 import { VALUE_MAX } from "../json.js";
 import { canonical } from "../key.js";
+import { isPlain, valuesOf } from "./captures.js";
 import { Refusal } from "./refusal.js";
 import type { Digests, Form } from "./saved/index.js";
 import { sha256 } from "./saved/names.js";
@@ -24,18 +25,11 @@ export class Cursors {
     this.unsaved.set(name, digest(canonical(value ?? null)));
   }
 
-  forget(prefix: string): void {
-    for (const name of this.#loaded) {
-      if (!name.startsWith(prefix)) continue;
-      this.#loaded.delete(name);
-      this.unsaved.delete(name);
-    }
-  }
-
   digestsOf(variables: readonly [name: string, value: unknown][]): Digests {
-    const inputs = variables
-      .filter(([, value]) => Object(value) !== value || types.isDate(value))
-      .map(([name, value]) => [name, digest(String(types.isDate(value) ? value.getTime() : value))] as const);
+    const inputs = variables.flatMap(([name, value]) => {
+      const text = outline(value);
+      return text ? [[name, digest(text)] as const] : [];
+    });
     return { cursors: Object.fromEntries([...this.unsaved].slice(-CURSORS_MAX)), inputs: Object.fromEntries(inputs) };
   }
 
@@ -57,6 +51,16 @@ export function checkReplay(name: string, saved: Digests, current: Digests): voi
   throw new Refusal(`${problem}; put the cursor in its name, or move the step before \`load\``);
 }
 
+/** The text of a scalar, or of the start of a container. It is empty for any other object. */
+function outline(value: unknown, depth = 0): string {
+  if (types.isDate(value)) return String(value.getTime());
+  if (Object(value) !== value) return String(value);
+  if (depth === DEPTH_MAX || !(Array.isArray(value) || isPlain(value))) return "";
+
+  const keys = Array.isArray(value) ? Object.keys(value.slice(0, ITEMS_MAX)) : Object.keys(value).slice(0, ITEMS_MAX);
+  return JSON.stringify(valuesOf(value, keys).map((it) => outline(it, depth + 1)));
+}
+
 function findDifference(saved: Record<string, string>, current: Record<string, string>): string | undefined {
   return Object.keys(saved).find((name) => Object.hasOwn(current, name) && current[name] !== saved[name]);
 }
@@ -68,3 +72,5 @@ function digest(text: string): string {
 
 /** A step saves the digests of only the latest cursors. */
 const CURSORS_MAX = 4;
+const ITEMS_MAX = 10;
+const DEPTH_MAX = 3;

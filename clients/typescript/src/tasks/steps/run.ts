@@ -88,6 +88,18 @@ export class Run {
     return this.#cursors.unsaved.size > 0 ? this.#cursors.digestsOf(this.captures.inputsOf(action)) : undefined;
   }
 
+  /** The same check for a start. The broker saves its value, so the digests have a name of their own. */
+  async compareInput(step: string, input: unknown, isSaved: boolean): Promise<void> {
+    if (this.#cursors.unsaved.size === 0) return;
+    const name = hiddenName(step, "input");
+    const digests = this.#cursors.digestsOf([["input", input]]);
+    await this.saved.fetch(name);
+
+    const earlier = this.saved.get(name) as Digests | undefined;
+    if (!isSaved) this.saved.set(name, digests);
+    else if (earlier) checkReplay(step, earlier, digests);
+  }
+
   /** Returns the promise of a sleep or wait that has just been called. */
   watchPause<T>(name: string, promise: Promise<T>): Promise<T> {
     const { prefix } = this.scope;
@@ -107,7 +119,6 @@ export class Run {
     const { scope } = this;
     if (!this.#mayCall(loop, scope)) return forever();
     this.#failures.forget(round.prefix);
-    this.#cursors.forget(round.prefix);
 
     const name = scope.prefix + loop;
     const position = await this.#step<"loop", T>(
@@ -260,6 +271,10 @@ export class Run {
 
     const isSaved = await this.#whileBusy(async () => {
       const name = this.#claim(given, "save");
+      if (scope.prefix) {
+        const remedy = "keep it in the loop's state, or in that of a nested loop";
+        throw new Refusal(`"${given}" cannot be saved in a round of a loop, whose end would drop it; ${remedy}`);
+      }
       if (this.#host.followUps > 0) throw pendingFollowUps(name);
       const value = encode(name);
       if (isInsideStep) await this.saved.fetch(name);
@@ -283,7 +298,8 @@ export class Run {
     if (!this.#mayCall(given, scope)) return forever();
 
     return this.#whileBusy(async () => {
-      const name = scope.resolve(given);
+      // No round can save a value, so it has no prefix.
+      const name = scope.resolve(given).slice(scope.prefix.length);
       await this.saved.fetch(name);
       const saved = this.saved.find(name, "value");
       if (saved) this.reporter.skip(name);

@@ -143,7 +143,6 @@ class Steps(ABC):
         with self._lock:
             self._unsaved = [it for it in self._unsaved if not it.name.startswith(ended.prefix)]
             self.saved_errors = {key: it for key, it in self.saved_errors.items() if not it[0].startswith(ended.prefix)}
-            self.cursors.forget(ended.prefix)
             for name in ended.names:
                 self._names.pop(name, None)
                 self.order.forget(name)

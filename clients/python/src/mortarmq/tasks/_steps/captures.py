@@ -1,17 +1,20 @@
 """The variables of a run that a function captures. A resume creates them anew, and so loses their changes."""
 
 import inspect
+import sys
+import sysconfig
 from collections import Counter, OrderedDict, defaultdict, deque
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from functools import partial
-from types import CellType, FunctionType, MethodType
+from types import BuiltinMethodType, CellType, FunctionType, MethodType
 from typing import Any, NamedTuple
 
 from .saved import MISSING
 
 _CONTAINERS = {list, tuple, set, dict, deque, bytearray, Counter, OrderedDict, defaultdict}
-"""Any other object may be a client or a logger, which changes itself."""
+"""An object of a library may be a client or a logger, which changes itself."""
+_LIBRARIES = ("site-packages", "dist-packages", sysconfig.get_path("stdlib"), __file__.rpartition("tasks")[0])
 _ITEMS_MAX = 100
 """The number of items that are compared for one variable. Of further containers, only the sizes are."""
 
@@ -48,6 +51,9 @@ class Captures:
         """Each container of the run in a value, with its size, and its items while there are few."""
         contents: list[tuple[Any, int, list[object] | None]] = []
         values: list[Any] = [value]
+        if id(value) not in self._lasting and _is_of_application(type(value)):
+            # Its numbers and texts may count calls or hold a token, but its containers collect something.
+            values += getattr(value, "__dict__", {}).values()
         for it in values:
             if type(it) in _CONTAINERS and id(it) not in self._lasting:
                 items = _items_of(it) if len(values) + len(it) <= _ITEMS_MAX else None
@@ -61,6 +67,8 @@ class Captures:
         followed.add(id(function))
 
         variables: list[Variable] = []
+        if isinstance(function, MethodType | BuiltinMethodType) and not inspect.ismodule(function.__self__):
+            variables = [Variable("self", CellType(function.__self__))]
         if type(function) is MethodType:
             yield from self._walk(function.__func__, followed, is_of_task=is_of_task)
         elif type(function) is partial:
@@ -101,6 +109,11 @@ class Snapshot:
                 if len(container) != size or (items and not all(map(_is_same, _items_of(container), items))):
                     return variable.name
         return None
+
+
+def _is_of_application(kind: type) -> bool:
+    file = getattr(sys.modules.get(kind.__module__), "__file__", None)
+    return file is not None and not any(it in file for it in _LIBRARIES)
 
 
 def _arguments_of(call: "partial[Any]") -> list[Variable]:

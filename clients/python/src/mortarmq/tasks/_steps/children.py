@@ -13,6 +13,7 @@ from .._key import with_sorted_sets
 from ..job import Job
 from .base import Payload
 from .cancels import save_cancel, wait_for_cancel
+from .cursors import check_replay
 from .open_step import Ending, OpenStep
 from .outcomes import hidden_name
 from .run import fail, replay_error
@@ -42,7 +43,11 @@ async def start(
         # Only the value that the broker has saved links a job to its children, so nothing may replace it.
         step.record_name = hidden_name(step, "order")
         record = {} if (record := await step.read(step.record_name)) is MISSING else record
-        if (saved := await step.find("children")) is MISSING:
+        saved = await step.find("children")
+        if inputs is None and step.steps.cursors.unsaved:
+            await _compare_input(step, payloads[0], is_saved=saved is not MISSING)
+
+        if saved is MISSING:
             await step.steps.order.await_result(step, {"$step": "open"}, record.get("overtaken"))
             await step.steps.release_if_stopping(step)
             try:
@@ -65,6 +70,16 @@ async def start(
             _add_to_round(step, jobs)
             await _replay(step, record)
         return Ending(jobs[0] if inputs is None else jobs)
+
+
+async def _compare_input(step: OpenStep, payload: Payload, *, is_saved: bool) -> None:
+    """The broker saves the value of a start, so its digests have a name of their own."""
+    name, digests = hidden_name(step, "input"), step.steps.cursors.digests_of(payload)
+    earlier = await step.read(name)
+    if not is_saved:
+        step.steps.values.put(name, digests)
+    elif earlier is not MISSING:
+        check_replay(step.name, earlier, digests)
 
 
 async def _store(

@@ -6,20 +6,22 @@ in the same way, so a refusal also needs an input that differs.
 
 import hashlib
 import json
-from collections.abc import Iterable
+from collections.abc import Mapping
 from contextlib import suppress
 from datetime import date
 from decimal import Decimal
-from typing import Any, TypedDict
+from itertools import islice
+from typing import Any, TypedDict, cast
 from uuid import UUID
 
 from ..._retry import encode_json
 from ...errors import Reject
 from .._worker.protocol import VALUE_BYTES_MAX
-from .captures import Variable
 from .saved import MISSING
 
 _SCALARS = (type(None), int, float, str, bytes, date, Decimal, UUID)
+_ITEMS_MAX = 10
+_DEPTH_MAX = 3
 _CURSORS_MAX = 4
 """A step saves the digests of only the latest cursors."""
 
@@ -42,13 +44,8 @@ class Cursors:
             self._loaded.add(name)
             self.unsaved[name] = _digest(json.dumps(None if saved is MISSING else saved["value"], sort_keys=True))
 
-    def forget(self, prefix: str) -> None:
-        for name in [it for it in self._loaded.copy() if it.startswith(prefix)]:
-            self._loaded.discard(name)
-            self.unsaved.pop(name, None)
-
-    def digests_of(self, variables: Iterable[Variable]) -> Digests:
-        inputs = {it.name: _digest(repr(it.value)) for it in variables if issubclass(type(it.value), _SCALARS)}
+    def digests_of(self, values: Mapping[str, object]) -> Digests:
+        inputs = {name: _digest(text) for name, value in values.items() if (text := _outline(value))}
         return {"cursors": dict(list(self.unsaved.items())[-_CURSORS_MAX:]), "inputs": inputs}
 
     def add_to(self, record: dict[str, Any], digests: Digests | None) -> dict[str, Any]:
@@ -70,6 +67,17 @@ def check_replay(name: str, saved: Digests, current: Digests) -> None:
     if cursor and variable:
         problem = f"the step {name!r} was saved for other values of the cursor {cursor!r} and of its input {variable!r}"
         raise Reject(f"{problem}; put the cursor in its name, or move the step before `load`")
+
+
+def _outline(value: object, depth: int = 0) -> str:
+    """The text of a scalar, or of the start of a container. It is empty for any other object, whose text may vary."""
+    if issubclass(type(value), _SCALARS):
+        return repr(value)
+    if type(value) is dict:
+        value = list(islice(value.values(), _ITEMS_MAX))
+    if type(value) not in (list, tuple) or depth == _DEPTH_MAX:
+        return ""
+    return str([_outline(it, depth + 1) for it in islice(cast(list[object], value), _ITEMS_MAX)])
 
 
 def _find_difference(saved: dict[str, str], current: dict[str, str]) -> str | None:

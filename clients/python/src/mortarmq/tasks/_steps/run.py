@@ -28,7 +28,8 @@ from .transactions import Watch, check_no_transaction
 async def run(step: OpenStep, call: "functools.partial[Any]", converter: Converter) -> Ending:
     provided = _provided_to(call)
     cursors = step.steps.cursors
-    digests = cursors.digests_of(step.steps.captures.variables_of(call)) if cursors.unsaved else None
+    variables = step.steps.captures.variables_of(call) if cursors.unsaved else []
+    digests = cursors.digests_of({it.name: it.value for it in variables}) if variables else None
     async with step:
         saved = await step.find("run")
         if digests and saved is not MISSING and "digests" in saved:
