@@ -154,7 +154,7 @@ fn steps(settings: &Settings, rng: &mut Rng) -> Vec<Step> {
             count,
             key: if keys == 0 || rng.one_in(4) { 0 } else { rng.between(1, keys) },
             delay_ms: if has_delays && rng.one_in(4) { rng.between(1, 3000) } else { 0 },
-            ttl_ms: if has_lives && rng.one_in(6) { rng.between(50, 5000) } else { 0 },
+            ttl_ms: if has_lives && rng.one_in(3) { rng.between(50, 5000) } else { 0 },
             is_batch: rng.one_in(4),
         };
         steps.push(Step { at_us: rng.between(20_000, end_us), what });

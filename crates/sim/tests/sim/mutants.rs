@@ -49,7 +49,7 @@ const BUGS: &[(Mutant, u64, &str)] = &[
     (Mutant::BackoffSkipped, 2, "a nacked message came back after"),
     (Mutant::InFlightLimitExceeded, 2, "max_in_flight is"),
     (Mutant::CreditExceeded, 3, "more than its credit"),
-    (Mutant::TtlIgnored, 7, "after its TTL"),
+    (Mutant::TtlIgnored, 19, "after its TTL"),
     (Mutant::EvictionTakesLeased, 8, "eviction would take"),
     (Mutant::CanceledDelivered, 13, "canceled-delivered"),
     (Mutant::RetryDropped, 2, "retention dropped"),
@@ -124,6 +124,6 @@ fn seeds_with_parents_detect_bugs_in_starts_and_waits() {
 
 const LIMIT_BUGS: [(Mutant, u64, &str); 3] = [
     (Mutant::LeaseLimitExceeded, 33, "but max_leases is"),
-    (Mutant::KeyLimitSparesRetries, 1045, "but max_leases_per_key is"),
+    (Mutant::KeyLimitSparesRetries, 1154, "but max_leases_per_key is"),
     (Mutant::DemandOmitsRetries, 1000, "but the demand is 0"),
 ];
