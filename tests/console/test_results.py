@@ -62,7 +62,7 @@ def test_a_missing_result_says_why(page, node):
         route.fulfill(json={name: value for name, value in job.items() if not name.startswith("result")})
 
     page.route("**/v1/topics/orders/jobs/**", withhold)
-    expect(page.get_by_text("needs the produce or read grant")).to_be_visible()
+    expect(page.get_by_text("needs the read grant")).to_be_visible()
     page.unroute_all(behavior="wait")
 
 

@@ -14,7 +14,7 @@ import { publisher } from "./publish.js";
 /** @import { Committed_JobView } from "#api" */
 /** @import { MessagePreview, Outgoing } from "../lib/api.js" */
 
-/** @typedef {Pick<Committed_JobView, "topic" | "group" | "partition" | "sequence" | "others"> & { id: string, isTask: boolean }} Target `id` is the topic's. */
+/** @typedef {Pick<Committed_JobView, "topic" | "group" | "partition" | "sequence" | "others"> & { id: string, isTask: boolean, jobId?: string | null }} Target `id` is the topic's. */
 
 const COPY_EFFECT =
   "The copy has the same payload, key and headers, but a new position, and no delay or TTL of its own. Every group and child of the topic receives it.";
@@ -36,8 +36,12 @@ const copyGrant = ({ topic }) => needs(may("read", topic) ? "produce" : "read", 
 export const runButton = (job, label = "Run now") =>
   actionButton(label, () => change(job, "reschedule", { delay_ms: 0 }), { class: "primary", ...changeGrant(job) });
 
-/** The id names the topic's incarnation, so this needs no `checkTopic`. @type {(job: Target, jobId: string) => HTMLElement} */
-export function retryButton(job, jobId) {
+/** The id names the topic's incarnation, so this needs no `checkTopic`. @type {(job: Target) => Child} */
+export function retryButton(job) {
+  const { topic, jobId } = job;
+  // A position tells the id only to a user who may read the topic.
+  if (jobId == null) return !may("read", topic) && button("Retry", () => undefined, needs("read", topic));
+
   const retry = () => request("POST", jobIdPath(jobId, "retry"), { body: { group: job.group } });
   return actionButton("Retry", retry, { class: "primary", ...changeGrant(job) });
 }

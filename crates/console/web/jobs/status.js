@@ -5,7 +5,7 @@ import { RECREATED, settleButton } from "../components/settle.js";
 import { messageLink, waitReasons } from "../components/waiting.js";
 import { card, copyableCard, copyableId, muted, userBlock, wideFacts } from "../components/widgets.js";
 import { leaseHolder } from "../components/workers.js";
-import { ApiError, loadTopic } from "../lib/api.js";
+import { ApiError, jobIdPath, loadTopic } from "../lib/api.js";
 import { indentJson } from "../lib/bytes.js";
 import { h } from "../lib/dom.js";
 import { capitalized, count, dateTime, duration, plural, position, words } from "../lib/format.js";
@@ -65,9 +65,11 @@ export function jobStatus(signal, target) {
   const loadChildren = childrenLoader();
   /** @type {(reader: Reader) => Promise<Status>} */
   const load = async (reader) => {
+    // A producer reads a result and progress only by the id.
+    const path = target.jobId == null ? jobPath(target) : jobIdPath(target.jobId);
     /** @type {[Job, TopicView]} */
     const responses = await Promise.all([
-      reader.get(jobPath(target), { group: target.group }, "result"),
+      reader.get(path, { group: target.group }, "result"),
       loadTopic(target.topic, reader),
     ]);
     const [job, { id, max_priority }] = responses;
@@ -167,7 +169,7 @@ function resultCard({ result, result_error }) {
     const notice = h("p", { class: "notice warn" }, "The job has run, but its worker could not store the result.");
     return card("Result", [notice, userBlock(result_error)]);
   }
-  if (result === undefined) return card("Result", muted("Reading a result needs the produce or read grant."));
+  if (result === undefined) return card("Result", muted("Reading a result needs the read grant, or the produce grant and the job's id."));
   if (result === "null") return card("Result", muted("The worker returned no result."));
   return textCard("Result", indentJson(result, LINES_MAX) ?? result);
 }
@@ -177,7 +179,7 @@ const textCard = (title, text) => copyableCard(title, text, userBlock(text));
 
 /** @type {(job: Status) => Child} */
 function actions(job) {
-  const { topic, id, jobId, state_name: state, dead_letter } = job;
+  const { topic, id, state_name: state, dead_letter } = job;
   const hasChildren = job.saved.children.length > 0 && hasUnfinished(job.family);
   const cancel = cancelButton(job, { isRunning: state === "running", hasChildren });
 
@@ -189,7 +191,7 @@ function actions(job) {
   if (state !== "dead") return [republishButton(job), state === "canceled" && hasChildren && cancelChildrenButton(job)];
 
   return [
-    jobId != null && retryButton(job, jobId),
+    retryButton(job),
     republishButton(job),
     dead_letter
       ? settleButton("purge", { topic, id, places: [dead_letter] })

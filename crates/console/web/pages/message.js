@@ -47,7 +47,7 @@ export function jobPage({ signal, jobId, query }) {
     const about = await describeTopic((await find(reader)).topic, reader);
     // The job still exists, so that is not a later topic with the same name.
     const { topic, group, partition, sequence } = await find(reader);
-    return { ...about, topic, group, partition, sequence };
+    return { ...about, topic, group, partition, sequence, jobId };
   });
 }
 
