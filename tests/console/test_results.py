@@ -52,7 +52,7 @@ def test_a_missing_result_says_why(page, node):
     settle(node, "orders", consume(node, "orders"))
     expect(page.get_by_text("The worker returned no result")).to_be_visible()
 
-    open_new_job(page, node)
+    job_id = open_new_job(page, node)
     finish(node, "orders", result_error="the result has 5000 bytes")
     expect(page.get_by_text("could not store the result")).to_be_visible()
     expect(block(page, "Result")).to_have_text("the result has 5000 bytes")
@@ -61,7 +61,7 @@ def test_a_missing_result_says_why(page, node):
         job = route.fetch().json()
         route.fulfill(json={name: value for name, value in job.items() if not name.startswith("result")})
 
-    page.route("**/v1/topics/orders/jobs/**", withhold)
+    page.route(f"**/v1/jobs/{job_id}?*", withhold)
     expect(page.get_by_text("needs the read grant")).to_be_visible()
     page.unroute_all(behavior="wait")
 
