@@ -470,14 +470,16 @@ pub(crate) fn check_times(times: Times) -> Result<(), Failure> {
     check_delay(delay_ms)
 }
 
-/// Refuses a timestamp in place of a delay.
+/// Refuses a timestamp of the last week or the next year in place of a delay. The range is narrow, because the delay
+/// until a date that is decades away looks the same.
 ///
 /// # Errors
 /// `MALFORMED_PAYLOAD`.
 pub fn check_delay(delay_ms: u64) -> Result<(), Failure> {
-    let is_near_now =
-        || UNIX_EPOCH.elapsed().is_ok_and(|now| now.as_millis().abs_diff(delay_ms.into()) < YEAR_MS.into());
-    if delay_ms > YEAR_MS && is_near_now() {
+    const WEEK_MS: u64 = 7 * 24 * 60 * 60 * 1000;
+    let is_near =
+        |now: u128| (now.saturating_sub(WEEK_MS.into())..now + u128::from(YEAR_MS)).contains(&delay_ms.into());
+    if delay_ms > YEAR_MS && UNIX_EPOCH.elapsed().is_ok_and(|now| is_near(now.as_millis())) {
         let text =
             format!("delay_ms counts from now, but {delay_ms} looks like a timestamp; subtract the current time");
         return Err(Failure::new(ErrorCode::MalformedPayload, text));

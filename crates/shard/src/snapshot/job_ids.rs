@@ -64,6 +64,6 @@ pub(super) fn take(reader: &mut Reader, state: &mut State) -> Result<(), Snapsho
         state.relist(id, |listing| listing.sealed_after = Some(last_seqs));
     }
 
-    let are_missing = if number > 0 { count as usize != state.topics.len() } else { count == 0 };
+    let are_missing = if number > 0 { count != state.topics.len() } else { count == 0 };
     if are_missing { Err(body.wrong("topics", count as u64)) } else { body.finish() }
 }
