@@ -9,7 +9,7 @@ import contextvars
 import itertools
 import os
 import sqlite3
-from collections import UserDict
+from collections import UserDict, UserList
 from concurrent import futures
 from contextlib import closing, suppress
 from dataclasses import dataclass, field, replace
@@ -88,14 +88,14 @@ class Scope:
     rounds: str = ""
     suffix: str = ""
     """The part of `rounds` that the names of steps need."""
-    past: list[str] = field(default_factory=list)
-    """The keys of the steps whose error or cancellation this branch has seen."""
+    past: UserList[str] = field(default_factory=UserList)
+    """The keys of the steps whose error or cancellation this branch has seen. A round may not change a `list`."""
 
     def round(self, number, *, renames=True):
         return replace(self, rounds=f"{self.rounds}.{number}", suffix=self.suffix + (f".{number}" if renames else ""))
 
     def branch(self):
-        return replace(self, past=[*self.past])
+        return replace(self, past=self.past.copy())
 
 
 class Interpreter:
@@ -147,7 +147,7 @@ class Interpreter:
         """A step that records its call. `work` gets the transaction, and returns the value."""
 
         async def function(db=self.db):
-            self.record("call", key=key, past=scope.past, **fields)
+            self.record("call", key=key, past=[*scope.past], **fields)
             try:
                 await self.reach(f"inside {key}")
                 return await work(db)
