@@ -169,7 +169,8 @@ function resultCard({ result, result_error }) {
     const notice = h("p", { class: "notice warn" }, "The job has run, but its worker could not store the result.");
     return card("Result", [notice, userBlock(result_error)]);
   }
-  if (result === undefined) return card("Result", muted("Reading a result needs the read grant, or the produce grant and the job's id."));
+  if (result === undefined)
+    return card("Result", muted("Reading a result needs the read grant, or the produce grant and the job's id."));
   if (result === "null") return card("Result", muted("The worker returned no result."));
   return textCard("Result", indentJson(result, LINES_MAX) ?? result);
 }
