@@ -78,7 +78,10 @@ def test_a_wait_says_how_each_child_has_died(steps):
     steps.tasks |= {"child": {"max_attempts": 1}, "timed": {"max_attempts": 1, "timeout": 0.5}}
     steps.serve()
     canceled = steps.enqueue(task="child", delay_ms=HOUR_MS)
-    dropped = steps.enqueue(task="child", delay_ms=HOUR_MS, ttl_ms=1000)
+    # A publish needs a TTL that outlasts its delay.
+    dropped = steps.enqueue(task="child", delay_ms=4900, ttl_ms=5000)
+    expired_at = time.monotonic() + 5.5
+    steps.change(dropped, f"reschedule?delay_ms={HOUR_MS}")
     timed_out = steps.enqueue(hold(), task="timed")
     job = steps.enqueue(
         fan_out("all", [[text(1)], [op("fail")], [op("crash")]]),
@@ -88,6 +91,7 @@ def test_a_wait_says_how_each_child_has_died(steps):
     )
     until(lambda: canceled in steps.saved(job).get("waiting_for", ()), timeout_s=60)
     steps.change(canceled, "cancel")
+    until(lambda: time.monotonic() > expired_at)
     steps.change(dropped, "reschedule?delay_ms=0")
 
     _, (done, *failures), others, _ = steps.result(job)
