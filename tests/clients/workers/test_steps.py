@@ -80,7 +80,6 @@ def test_a_wait_says_how_each_child_has_died(steps):
     canceled = steps.enqueue(task="child", delay_ms=HOUR_MS)
     # A publish needs a TTL that outlasts its delay.
     dropped = steps.enqueue(task="child", delay_ms=4900, ttl_ms=5000)
-    expired_at = time.monotonic() + 5.5
     steps.change(dropped, f"reschedule?delay_ms={HOUR_MS}")
     timed_out = steps.enqueue(hold(), task="timed")
     job = steps.enqueue(
@@ -91,8 +90,6 @@ def test_a_wait_says_how_each_child_has_died(steps):
     )
     until(lambda: canceled in steps.saved(job).get("waiting_for", ()), timeout_s=60)
     steps.change(canceled, "cancel")
-    until(lambda: time.monotonic() > expired_at)
-    steps.change(dropped, "reschedule?delay_ms=0")
 
     _, (done, *failures), others, _ = steps.result(job)
     errors = failures + others
