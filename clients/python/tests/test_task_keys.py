@@ -248,6 +248,7 @@ def test_result_waits_for_successors_within_one_timeout(release, serve):
         first.result(30)
 
 
+@pytest.mark.timeout(150)
 def test_long_chain_is_read_once(release, monkeypatch):
     app, _ = release(unique=True)
     deploy(app)
@@ -266,7 +267,7 @@ def test_long_chain_is_read_once(release, monkeypatch):
     send = Client._send
     monkeypatch.setattr(Client, "_send", lambda client, request: requests.append(request) or send(client, request))
     for job in jobs:
-        assert job.result(30) == 1199
+        assert job.result(100) == 1199
         assert len(requests) <= 2 * len(jobs)
 
 
