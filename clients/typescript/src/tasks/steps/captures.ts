@@ -1,4 +1,4 @@
-/** The variables of a run that a function captures. A resume creates them anew, and so loses their changes. */
+/** The variables of a run that a function captures. A resume creates them again, and so loses their changes. */
 
 import { EventEmitter } from "node:events";
 import { types } from "node:util";
