@@ -8,7 +8,7 @@ import sqlite3
 import subprocess
 import threading
 import time
-from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import FIRST_COMPLETED, Future, ThreadPoolExecutor, wait
 from contextlib import closing, suppress
 from datetime import timedelta
 from http import HTTPStatus
@@ -156,6 +156,23 @@ def test_a_value_is_saved_although_its_step_is_canceled_while_it_waits_for_its_t
     assert calls == [1, 2]
 
 
+def test_a_value_is_saved_although_its_step_is_canceled_before_a_thread_takes_the_save(app, monkeypatch):
+    calls, failures, begin = [], [ValueError()], Future.set_running_or_notify_cancel
+    monkeypatch.setattr(Future, "set_running_or_notify_cancel", lambda it: time.sleep(0.05) or begin(it))
+
+    async def parent() -> None:
+        racer = asyncio.ensure_future(step.arun("hotel", calls.append, "hotel"))
+        while failures and not calls:
+            await asyncio.sleep(0)
+        if failures:
+            racer.cancel()
+            raise failures.pop()
+        await racer
+
+    run_to_end(app, parent).result(0)
+    assert calls == ["hotel"]
+
+
 def test_a_provided_value_that_was_not_passed_names_the_remedy(app):
     def session(job):
         yield sqlite3.connect(":memory:")
@@ -245,6 +262,46 @@ def test_a_resume_gets_concurrent_results_in_their_first_order(app):
 
     run_to_end(app, parent).result(0)
     assert orders[0] == orders[1]
+
+
+@pytest.mark.parametrize("stalled", ["function", "winner"])
+@pytest.mark.parametrize("in_run", [0, 1])
+def test_a_stalled_thread_changes_no_winner(app, stalled, in_run):
+    winners = []
+
+    def stall(thread: str) -> None:
+        time.sleep(0.1 if (thread, len(winners)) == (stalled, in_run) else 0)
+
+    def race(name: str, is_fast: bool, begun: threading.Barrier) -> str:
+        step.run(name, lambda: (begun.wait(), time.sleep(0 if is_fast else 0.04)))
+        stall("winner" if is_fast else "loser")
+        return name
+
+    def parent() -> None:
+        with ThreadPoolExecutor() as pool:
+            begun = threading.Barrier(2)
+            racers = [pool.submit(contextvars.copy_context().run, race, it, it == "a", begun) for it in "ab"]
+            stall("function")
+            winners.append({it.result() for it in wait(racers, return_when=FIRST_COMPLETED).done})
+        step.sleep("nap", DAY)
+
+    run_to_end(app, parent).result(0)
+    assert winners[0] == winners[1]
+
+
+def test_threads_that_share_a_lock_do_not_wait_for_each_other_at_every_step(app):
+    lock = threading.Lock()
+
+    def locked(number: int) -> int:
+        with lock:
+            return step.run(str(number), int, number)
+
+    def parent() -> int:
+        with ThreadPoolExecutor(4) as pool:
+            calls = [pool.submit(contextvars.copy_context().run, locked, it) for it in range(1000)]
+            return sum(it.result() for it in calls)
+
+    assert run_to_end(app, parent, timeout=100).result(0) == sum(range(1000))
 
 
 def test_a_stall_in_a_resume_changes_no_winner(app):

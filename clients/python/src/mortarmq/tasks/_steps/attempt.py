@@ -161,7 +161,7 @@ class AttemptSteps(Steps):
         """Suspends the job as soon as nothing else in it can go on. Returns if `until_ms` comes first."""
         if not step.is_own:
             # The steps that were gathered with this one have yet to begin.
-            await step.let_others_act()
+            await step.let_others_begin()
         self.order.stop_replaying(step)
         self._pauses.add(step)
         try:

@@ -179,7 +179,7 @@ class Steps(ABC):
                 step.check_wanted()
         elif not step.is_own and any(it.origin and it.origin.is_in_ended_pool() for it in self._unsaved):
             # The thread that has waited for that pool may be about to raise the error.
-            await step.let_others_act()
+            await step.let_others_begin()
         if suspension := self.suspension():
             raise suspension
 

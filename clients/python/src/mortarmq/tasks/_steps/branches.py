@@ -20,6 +20,8 @@ from typing import Any, NamedTuple, TypeAlias
 Branch: TypeAlias = "asyncio.Task[Any] | threading.Thread"
 
 _LEAVES_WITH_BLOCK = dis.opmap["WITH_EXCEPT_START"]
+_LOOP_TURNS = 8
+"""A result reaches the caller of `gather`, `wait` or `wait_for` in two turns of the event loop, and these may nest."""
 
 own_branch: ContextVar["Branch | None"] = ContextVar("mortarmq_own_branch", default=None)
 """The branch of the task's function itself."""
@@ -91,6 +93,11 @@ class Origin:
 def current_branch() -> Branch:
     loop = asyncio._get_running_loop()
     return (loop and asyncio.current_task(loop)) or threading.current_thread()
+
+
+async def take_loop_turns() -> None:
+    for _ in range(_LOOP_TURNS):
+        await asyncio.sleep(0)
 
 
 def waiters_of(branch: "Branch | asyncio.Future[Any]") -> list[object]:

@@ -114,7 +114,7 @@ async def _replay(step: OpenStep, record: dict[str, Any]) -> None:
     # The order is a second save, which a failure may have prevented. The function has then never had the jobs.
     await step.steps.order.await_result(step, {"$step": "open"}, record.get("overtaken"))
     if not step.is_own:
-        await step.let_others_act()
+        await step.let_others_begin()
     return await step.place(_STARTED)
 
 

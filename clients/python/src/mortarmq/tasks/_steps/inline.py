@@ -57,7 +57,7 @@ class InlineSteps(Steps):
         """Loses a race against any other step, as most sleeps would."""
         self.order.stop_replaying(step)
         if not step.is_own:
-            await step.let_others_act()
+            await step.let_others_begin()
             self._sleeps.add(step)
             while not self._sleeps.issuperset(self.open.copy()):
                 await step.doze()

@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple, Self, TypeVar, cast
 from ...errors import Reject
 from ...message import check_str
 from .._runner.execution import Suspension
-from .branches import current_branch, own_branch, waiters_of, waiting_chain
+from .branches import current_branch, own_branch, take_loop_turns, waiters_of, waiting_chain
 from .order import Position
 from .saved import MISSING
 from .timers import seconds_to_timeout
@@ -29,10 +29,7 @@ T = TypeVar("T")
 
 POLL_INTERVAL = 0.005
 _DOZE = 0.05
-_THREAD_GAP_MIN = 0.001
-_THREAD_GAP_MAX = 0.025
-_LOOP_TURNS = 8
-"""A result reaches the caller of `gather`, `wait` or `wait_for` in two turns of the event loop, and these may nest."""
+_THREAD_START = 0.025
 
 inside_run: ContextVar["OpenStep | None"] = ContextVar("mortarmq_inside_run", default=None)
 """The step whose function is running."""
@@ -94,8 +91,6 @@ class OpenStep:
         """Whether the task's function has called it in its own branch."""
         self.outer = outer if (outer := inside_run.get()) and outer.steps is steps else None
         """The step whose function has called this one."""
-        self.is_saved = False
-        """Whether an earlier run has saved its result."""
         self.has_begun_beside_others = False
         self.position: Position | None = None
         self.record: dict[str, Any] | None = None
@@ -166,7 +161,6 @@ class OpenStep:
 
     async def replay(self, saved: dict[str, Any]) -> None:
         """Returns when it is the turn of a saved result."""
-        self.is_saved = True
         position: Position | None = saved.get("order")
         after = position["after"] if position else []
         earlier = {it for it in after if not self._has_no_result(await self.read(it))}
@@ -214,9 +208,14 @@ class OpenStep:
         """The time until a timer makes the function stop waiting for it. That of a thread cannot be seen."""
         return math.inf
 
-    async def let_others_act(self, seconds: float = _THREAD_GAP_MAX) -> None:
-        """Gives the other branches time to reach their next steps. A thread gets no sign of that."""
-        await self.sleep(min(max(seconds, _THREAD_GAP_MIN), _THREAD_GAP_MAX))
+    async def let_others_act(self) -> None:
+        """Returns when the other branches have reached their next steps, or wait for something else."""
+        await self.steps.order.threads.let_act(self)
+
+    async def let_others_begin(self) -> None:
+        """As `let_others_act`, but also for new threads, which give no sign before their first step."""
+        await self.sleep(_THREAD_START)
+        await self.let_others_act()
 
     async def offload(self, method: Callable[..., T], *arguments: object) -> T:
         """Calls a method that blocks."""
@@ -257,9 +256,11 @@ class AsyncStep(OpenStep):
     async def seconds_to_timeout(self) -> float:
         return await asyncio.create_task(seconds_to_timeout(self.branch))
 
-    async def let_others_act(self, seconds: float = 0) -> None:
-        for _ in range(_LOOP_TURNS):
-            await asyncio.sleep(0)
+    async def let_others_act(self) -> None:
+        await super().let_others_act()
+        await take_loop_turns()
+
+    let_others_begin = let_others_act
 
     async def offload(self, method: Callable[..., T], *arguments: object) -> T:
         """No cancellation can stop the method halfway."""

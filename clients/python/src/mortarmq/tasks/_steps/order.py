@@ -14,6 +14,7 @@ from collections.abc import Callable, Hashable
 from typing import TYPE_CHECKING, Any, NotRequired, TypedDict
 
 from .saved import MISSING
+from .threads import Threads
 
 if TYPE_CHECKING:
     from .open_step import OpenStep
@@ -67,8 +68,9 @@ class Order:
         """The sleeps and starts that have ended without an overlap, by name, each with its record."""
         self._last_begun = ""
         self._after: list[str] = []
-        self._last_turn_ms: int | None = None
-        """The position of the last result that was handed over, if other steps were open then."""
+        self._follows_result = False
+        """Whether other steps were open when the last result was handed over."""
+        self.threads = Threads(self._open)
         self._is_obsolete = False
         """Whether the saved order has proved impossible, as after a deploy."""
         self._waited = 0.0
@@ -89,8 +91,9 @@ class Order:
             if self._open:
                 has_put |= self._put_unordered()
             else:
-                self._after, self._last_turn_ms = [], None
+                self._after, self._follows_result = [], False
             self._open.add(step)
+            self.threads.add(step.branch)
             self._burst[step] = None
             for name in list(self._held) if self._is_obsolete else [step.name]:
                 self._ahead |= dict.fromkeys(self._open.intersection(self._held.pop(name, ())))
@@ -196,10 +199,9 @@ class Order:
     async def take_turn(self, step: "OpenStep") -> None:
         """Returns when the function has got the earlier results, and has had time to act on the last one."""
         await self._wait(step, lambda: None if next(iter(self._queue)) is step else step)
-        position_ms = step.position["ms"] if step.position else 0
-        if self._last_turn_ms is not None:
-            await step.let_others_act((position_ms - self._last_turn_ms) / 1000 if step.is_saved else 0)
-        self._last_turn_ms = position_ms if len(self._open) > 1 else None
+        if self._follows_result or self.threads.has_others():
+            await step.let_others_act()
+        self._follows_result = len(self._open) > 1
 
     def leave(self, step: "OpenStep") -> None:
         with self._lock:

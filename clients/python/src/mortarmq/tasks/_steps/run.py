@@ -147,12 +147,13 @@ async def _call_and_save(
     record = steps.cursors.add_to({"$step": "value", "value": value}, digests)
     try:
         await steps.order.place(step, record)
+        await step.offload(steps.values.flush)
     except asyncio.CancelledError:
         # The work is done, so a retry must not repeat it.
-        steps.order.put_now(step, record)
+        if step.record is None:
+            steps.order.put_now(step, record)
         steps.values.flushes_at_close = True
         raise
-    await step.offload(steps.values.flush)
     await steps.order.take_turn(step)
     return Ending(value)
 
