@@ -117,6 +117,8 @@ class Interpreter {
     const cache = moduleCache;
     const logger = { lines: 0, log: () => logger.lines++ };
     const agent = new Agent();
+    const [counts, rows, stats] = [{ ...results }, results.map(() => ({ n: 0 })), { since: new Date(0) }];
+    const pages = change === "pages" ? [1, 2].values() : undefined;
     let total = 0;
 
     function makeChange() {
@@ -127,6 +129,10 @@ class Interpreter {
       if (change === "by_id") by_id[size] = 1;
       if (change === "groups") groups.all.push(1);
       if (change === "agent") agent.history.push(1);
+      if (change === "counts") counts[size - 1]++;
+      if (change === "rows") rows.at(-1).n++;
+      if (change === "stats") stats.since.setUTCMonth(1);
+      if (change === "pages") pages.next();
       if (change !== "harmless") return;
       agent.calls++;
       own.push(results.length, total);

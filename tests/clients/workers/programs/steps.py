@@ -6,6 +6,7 @@ tasks are `async`. Both kinds share the coroutines below, which never suspend in
 
 import asyncio
 import contextvars
+import dataclasses
 import functools
 import inspect
 import itertools
@@ -30,6 +31,11 @@ app = App()
 tasks = {}
 tokens = itertools.count()
 module_cache = []
+
+
+@dataclasses.dataclass
+class Stats:
+    count: int = 0
 
 
 class Agent:
@@ -140,6 +146,8 @@ class Interpreter:
         """A loop whose first round makes a `change` outside its state, and then performs the script."""
         results, seen, by_id, groups = [0] * size, set(), dict.fromkeys(range(size), 0), {"all": []}
         total, cache, logger, agent = 0, module_cache, logging.getLogger("collect"), Agent()
+        counts, rows, stats = dict.fromkeys(range(size), 0), [{"n": 0} for _ in range(size)], Stats()
+        pages = iter([1, 2]) if change == "pages" else None
 
         def make_change(given):
             nonlocal total
@@ -157,6 +165,14 @@ class Interpreter:
                     groups["all"].append(1)
                 case "agent":
                     agent.history.append(1)
+                case "counts":
+                    counts[size - 1] += 1
+                case "rows":
+                    rows[-1]["n"] += 1
+                case "stats":
+                    stats.count += 1
+                case "pages":
+                    next(pages)
                 case "harmless":
                     agent.calls += 1
                     own.append(len(results))

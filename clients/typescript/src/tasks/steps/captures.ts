@@ -81,36 +81,43 @@ export class Captures {
     });
   }
 
-  /** Returns a function that names a variable with another value or other contents. It takes no longer for large ones. */
-  snapshot(root: unknown): () => string | undefined {
+  /** Returns a function that names a variable with another value or other contents. Many calls take no longer for large ones. */
+  snapshot(root: unknown): (isLast: boolean) => string | undefined {
     const watches = this.#variablesOf(root).map((variable) => {
-      const tests = this.#watchContents(variable.value);
-      if (mayAssign(variable)) tests.push(() => Object.is(variable.read(), variable.value));
-      return { name: variable.name, tests };
+      const { name, value } = variable;
+      const { tests, cost } = this.#watchContents(value);
+      if (mayAssign(variable)) tests.push(() => Object.is(variable.read(), value));
+      // No iterator shows if it has advanced.
+      if (isIterator(value) && !this.#lastingValues.has(value) && !mayBeShadowed(variable)) tests.push(() => false);
+      return { name, tests, interval: Math.ceil(cost / ITEMS_PER_ROUND) };
     });
-    return () => watches.find(({ tests }) => !tests.every((isSame) => isSame()))?.name;
+
+    let rounds = -1;
+    return (isLast) => {
+      rounds++;
+      const due = watches.filter(({ interval }) => isLast || rounds % interval === 0);
+      return due.find(({ tests }) => !tests.every((isSame) => isSame()))?.name;
+    };
   }
 
-  /** Returns a test for each container of the run in a value: of its items while there are few, or else of its size. */
-  #watchContents(value: unknown): (() => boolean)[] {
+  /** Returns a test for each container of the run in a value: of its items up to a limit, and then of its size. */
+  #watchContents(value: unknown): { tests: (() => boolean)[]; cost: number } {
     const tests = [];
-    const values = [value];
-    if (!this.#lastingValues.has(value as object) && !isContainer(value)) values.push(...collectionsIn(value));
+    const values = new Set([value]);
+    if (!this.#lastingValues.has(value as object) && !isContainer(value)) {
+      for (const it of collectionsIn(value)) values.add(it);
+    }
+
+    let cost = 1;
     for (const it of values) {
       if (this.#lastingValues.has(it as object) || !isContainer(it)) continue;
       const size = sizeOf(it);
-      if (values.length + size <= ITEMS_MAX) {
-        const items = itemsOf(it);
-        values.push(...items);
-        tests.push(() => sizeOf(it) === size && itemsOf(it).every((item, index) => Object.is(item, items[index])));
-      } else {
-        // Only counting gives the size of a plain object, so a larger one is counted less often.
-        const interval = isCollection(it) ? 1 : Math.ceil(size / ITEMS_MAX);
-        let calls = 0;
-        tests.push(() => calls++ % interval > 0 || sizeOf(it) === size);
-      }
+      cost += size;
+      const items = cost <= ITEMS_MAX ? itemsOf(it) : undefined;
+      for (const item of items ?? []) if (typeof item === "object") values.add(item);
+      tests.push(() => sizeOf(it) === size && (!items || itemsOf(it).every((item, at) => Object.is(item, items[at]))));
     }
-    return tests;
+    return { tests, cost };
   }
 
   /** Its innermost scopes, up to the first that outlasts the run. */
@@ -201,7 +208,12 @@ export function isPlain(value: unknown): value is object {
 
 /** An instance of another class, or an object with methods, may be a client or a logger, which changes itself. */
 function isContainer(value: unknown): value is object {
-  return isCollection(value) || (isPlain(value) && !itemsOf(value).some((it) => typeof it === "function"));
+  if (isCollection(value) || types.isDate(value)) return true;
+  return isPlain(value) && !itemsOf(value).some((it) => typeof it === "function");
+}
+
+function isIterator(value: unknown): value is object {
+  return typeof value === "object" && !types.isProxy(value) && ITERATOR.test(Object.prototype.toString.call(value));
 }
 
 /** The numbers and texts of an object may count calls or hold a token, but its public collections collect something. */
@@ -218,6 +230,7 @@ function sizeOf(container: object): number {
 
 function itemsOf(container: object): unknown[] {
   if (Array.isArray(container)) return Array.from(container);
+  if (types.isDate(container)) return [container.getTime()];
   if (isCollection(container)) return [...container.keys(), ...container.values()];
   const keys = Object.keys(container);
   return [...keys, ...valuesOf(container, keys)];
@@ -230,9 +243,12 @@ export function valuesOf(owner: object, keys: Iterable<string>): unknown[] {
 
 const WORD = /[\p{IDS}$_][\p{IDC}$]*/gu;
 const COMMENT_OR_STRING = /\/\/.*|\/\*[^]*?\*\/|"(\\.|[^"\\\n])*"|'(\\.|[^'\\\n])*'|`(\\[^]|[^`\\])*`/g;
+const ITERATOR = /Generator|Iterator/;
 /** Matches the title of a scope in a function that has a name. */
 const NAMED = /\((?!anonymous\))/;
 /** The number of items that are compared for one variable. Of further containers, only the sizes are. */
-const ITEMS_MAX = 100;
+const ITEMS_MAX = 100_000;
+/** A variable with more items is compared after the first and last rounds of a run, and only after some others. */
+const ITEMS_PER_ROUND = 100;
 /** The number of functions that one search follows, each with a call of the inspector. */
 const FUNCTIONS_MAX = 64;

@@ -42,8 +42,8 @@ export async function loop(
   });
 
   const findChange = run.captures.snapshot(round);
-  function check(): Refusal | undefined {
-    const variable = findChange();
+  function check(isLast = true): Refusal | undefined {
+    const variable = findChange(isLast);
     if (variable === undefined) return undefined;
     const problem = `a round of the loop "${outer.prefix}${name}" has changed "${variable}", which a resume would lose`;
     return run.fail(new Refusal(`${problem}; keep it in the loop's state`)) as Refusal;
@@ -59,7 +59,7 @@ export async function loop(
         run.roundChecks.delete(check);
         return run.turns.endRound(scope.prefix);
       });
-    const refusal = check();
+    const refusal = check(result instanceof Done);
     if (refusal) throw refusal;
     await waitForChildren(run, host, outer, scope);
 

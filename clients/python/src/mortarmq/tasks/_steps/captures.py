@@ -6,17 +6,22 @@ import sysconfig
 from collections import Counter, OrderedDict, defaultdict, deque
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
-from functools import partial
-from types import BuiltinMethodType, CellType, FunctionType, MethodType
+from dataclasses import is_dataclass
+from functools import lru_cache, partial
+from types import BuiltinMethodType, CellType, FunctionType, MethodType, SimpleNamespace
 from typing import Any, NamedTuple
 
 from .saved import MISSING
 
 _CONTAINERS = {list, tuple, set, dict, deque, bytearray, Counter, OrderedDict, defaultdict}
-"""An object of a library may be a client or a logger, which changes itself."""
 _LIBRARIES = ("site-packages", "dist-packages", sysconfig.get_path("stdlib"), __file__.rpartition("tasks")[0])
-_ITEMS_MAX = 100
+"""An object of a library may be a client or a logger, which changes itself."""
+_ITERATORS = ("builtins", "itertools", "csv", "_csv")
+"""The modules of the iterators that have no use but to advance, unlike a file or a database's cursor."""
+_ITEMS_MAX = 100_000
 """The number of items that are compared for one variable. Of further containers, only the sizes are."""
+_ITEMS_PER_ROUND = 100
+"""A variable with more items is compared after the first and last rounds of a run, and only after some others."""
 
 
 class Variable(NamedTuple):
@@ -54,12 +59,20 @@ class Captures:
         if id(value) not in self._lasting and _is_of_application(type(value)):
             # Its numbers and texts may count calls or hold a token, but its containers collect something.
             values += getattr(value, "__dict__", {}).values()
+
+        seen: set[int] = set()
         for it in values:
-            if type(it) in _CONTAINERS and id(it) not in self._lasting:
-                items = _items_of(it) if len(values) + len(it) <= _ITEMS_MAX else None
-                contents.append((it, len(it), items))
+            container = vars(it) if _is_record(type(it)) and hasattr(it, "__dict__") else it
+            if type(container) in _CONTAINERS and id(it) not in self._lasting and id(it) not in seen:
+                seen.add(id(it))
+                items = _items_of(container) if len(values) + len(container) <= _ITEMS_MAX else None
+                contents.append((container, len(container), items))
                 values += items or ()
         return contents
+
+    def is_iterator_of_run(self, value: object) -> bool:
+        kind = type(value)
+        return kind.__module__ in _ITERATORS and issubclass(kind, Iterator) and id(value) not in self._lasting
 
     def _walk(self, function: object, followed: set[int], *, is_of_task: bool) -> Iterator[Variable]:
         if id(function) in followed or (id(function) in self._lasting and not is_of_task):
@@ -95,20 +108,34 @@ class Captures:
 
 
 class Snapshot:
-    """The variables that a function captures, as they are now. A comparison takes no longer if they are large."""
+    """The variables that a function captures, as they are now. Many rounds take no longer if they are large."""
 
     def __init__(self, captures: Captures, function: object) -> None:
-        self._variables = [(it, it.value, captures.contents_of(it.value)) for it in captures.variables_of(function)]
+        self._captures = captures
+        self._variables = []
+        for variable in captures.variables_of(function):
+            contents = captures.contents_of(variable.value)
+            interval = 1 + sum(size for _, size, items in contents if items) // _ITEMS_PER_ROUND
+            self._variables.append((variable, variable.value, contents, interval))
+        self._rounds = -1
 
-    def find_change(self) -> str | None:
-        """The name of a variable that has another value, or other contents."""
-        for variable, value, contents in self._variables:
-            if not _is_same(variable.value, value):
+    def find_change(self, *, is_last: bool) -> str | None:
+        """The name of a variable that has another value or other contents. No iterator shows if it has advanced."""
+        self._rounds += 1
+        for variable, value, contents, interval in self._variables:
+            if not _is_same(variable.value, value) or self._captures.is_iterator_of_run(value):
                 return variable.name
-            for container, size, items in contents:
+            for container, size, items in contents if is_last or self._rounds % interval == 0 else ():
                 if len(container) != size or (items and not all(map(_is_same, _items_of(container), items))):
                     return variable.name
         return None
+
+
+@lru_cache
+def _is_record(kind: type) -> bool:
+    """Whether it only holds values. An object with methods may be a client, which changes itself."""
+    has_methods = any(inspect.isroutine(it) and not name.startswith("__") for name, it in vars(kind).items())
+    return kind is SimpleNamespace or (is_dataclass(kind) and not has_methods and _is_of_application(kind))
 
 
 def _is_of_application(kind: type) -> bool:

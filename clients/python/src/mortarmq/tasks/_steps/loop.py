@@ -42,11 +42,11 @@ async def loop(step: OpenStep, function: Callable[[Any], Any], state: object) ->
             result, error = await call_function(step, partial(function, record["state"]))
             if error is not None:
                 return Ending(error=error)
-            _check_unchanged(step, snapshot)
+            _check_unchanged(step, snapshot, is_last=isinstance(result, Done))
             await _wait_for_children(step, this_round)
         except (Suspension, BaseExceptionGroup):
             # The resume does not repeat a change in the function of a step.
-            _check_unchanged(step, snapshot)
+            _check_unchanged(step, snapshot, is_last=True)
             raise
         finally:
             current_round.reset(token)
@@ -54,8 +54,8 @@ async def loop(step: OpenStep, function: Callable[[Any], Any], state: object) ->
     return Ending(record["done"])
 
 
-def _check_unchanged(step: OpenStep, snapshot: Snapshot) -> None:
-    if name := snapshot.find_change():
+def _check_unchanged(step: OpenStep, snapshot: Snapshot, *, is_last: bool) -> None:
+    if name := snapshot.find_change(is_last=is_last):
         problem = f"a round of the loop {step.name!r} has changed {name!r}, which a resume would lose"
         raise step.steps.refuse(Reject(f"{problem}; keep it in the loop's state"))
 
