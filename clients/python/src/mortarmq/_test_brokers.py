@@ -5,6 +5,8 @@ import sys
 import threading
 import traceback
 
+from ._frames import thread_frames
+
 _VARIABLE = "MORTARMQ_TEST_BROKERS"
 _own: list[str] = []
 """Those that this process has started, because a test may clear or replace the environment."""
@@ -56,5 +58,6 @@ def _is_unittest_running() -> bool:
     if not getattr(sys.modules.get("unittest.signals"), "_results", None):
         return False
 
-    innermost = sys._current_frames().get(threading.main_thread().ident or 0)
-    return any(frame.f_globals.get("__name__") == "unittest.suite" for frame, _ in traceback.walk_stack(innermost))
+    with thread_frames() as frames:
+        stack = traceback.walk_stack(frames.get(threading.main_thread().ident or 0))
+        return any(frame.f_globals.get("__name__") == "unittest.suite" for frame, _ in stack)

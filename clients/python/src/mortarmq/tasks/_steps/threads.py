@@ -5,7 +5,6 @@ in the next. Python has no interface for that, so this reads where each thread i
 """
 
 import asyncio
-import sys
 import threading
 from collections import Counter
 from collections.abc import Callable, Iterator, Mapping
@@ -15,6 +14,7 @@ from traceback import walk_stack
 from types import CodeType, FrameType
 from typing import TYPE_CHECKING
 
+from ..._frames import thread_frames
 from .branches import Branch, own_branch, take_loop_turns
 
 if TYPE_CHECKING:
@@ -59,11 +59,12 @@ class Threads:
         known = {it.ident for it in self._known.copy()}
         in_steps = {it.branch.ident for it in self._open.copy() if isinstance(it.branch, threading.Thread)}
 
-        # One call reads all threads at the same moment, so none can wake another in between.
-        frames = sys._current_frames()
-        del frames[threading.get_ident()]
-        watched = [it for ident, it in frames.items() if ident not in in_steps and (ident in known or _is_racing(it))]
-        return not [it for it in watched if not self._is_waiting(it, frames)]
+        # All threads are read at the same moment, so none can wake another in between.
+        with thread_frames() as frames:
+            del frames[threading.get_ident()]
+            others = ((ident, it) for ident, it in frames.items() if ident not in in_steps)
+            watched = [it for ident, it in others if ident in known or _is_racing(it)]
+            return not [it for it in watched if not self._is_waiting(it, frames)]
 
     def _is_waiting(self, frame: FrameType, frames: Mapping[int, FrameType]) -> bool:
         if frame.f_globals.get("__name__") in _THREADING:
