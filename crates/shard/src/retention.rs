@@ -19,6 +19,7 @@ pub(crate) mod ages;
 pub(crate) mod delays;
 mod ends;
 pub mod holds;
+pub(crate) mod late_ends;
 pub(crate) mod unfinished;
 
 use crate::dead_letter::DEAD_LETTER_GROUP;
@@ -32,6 +33,7 @@ use crate::state::returned::Returned;
 use crate::state::{Group, PartitionState, State, Topic};
 use ages::AgeStarts;
 use delays::has_expired_in_delay;
+use late_ends::LateEnds;
 use mortarmq_delivery::{Delayed, Now};
 use mortarmq_types::{ClusterTime, Partition, Seq, TopicIncarnation, TopicTime};
 use unfinished::{TtlRun, first_unsettled};
@@ -71,8 +73,9 @@ pub struct Kept {
     pub marks: Marks,
     /// When the messages that have left the schedule fell due.
     pub(crate) due_times: AgeStarts,
-    /// When messages have ended.
+    /// When messages have ended, except those in `late_ends`.
     pub(crate) end_times: AgeStarts,
+    pub(crate) late_ends: LateEnds,
     /// The delayed messages below this sequence were dropped with the topic's last group.
     pub(crate) abandoned_below: Seq,
     /// The topic's last working group had settled the messages below this sequence when it was deleted.
@@ -123,6 +126,7 @@ impl Default for Kept {
             marks: Marks::default(),
             due_times: AgeStarts::default(),
             end_times: AgeStarts::default(),
+            late_ends: LateEnds::default(),
             abandoned_below: Seq::ZERO,
             finished_below: Seq::ZERO,
             deleted_groups: Vec::new(),

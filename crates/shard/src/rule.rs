@@ -286,6 +286,10 @@ rules! {
     StandardRetriesAsJobs, since 6;
     /// Before, a repeated idempotency key got the first result whatever its message was.
     RepeatsCompareContent, since 6;
+    /// Before, the end of an old job restarted the retention of all later ones.
+    LateEndsStandAlone, since 6;
+    /// Before, a topic's TTL counted from the publish, so it dropped every message with a longer delay.
+    TopicTtlFollowsDelay, since 6;
 }
 
 impl Rule {

@@ -91,7 +91,7 @@ settings! {
     KeepSettled = 3, "keep_settled", Topic, Range::Bool, 1,
         "If false, a segment is deleted once every group has settled all of it. A topic without groups keeps it.";
     TtlMs = 4, "ttl_ms", Topic, Range::Between(0, AGE_MAX_MS), 0,
-        "TTL of messages that set none; 0 = no TTL. It counts from the publish, also for a delayed message.";
+        "TTL of messages that set none; 0 = no TTL. It counts from the end of the publish's delay.";
     MaxMessageBytes = 5, "max_message_bytes", Topic, Range::Between(1, 16 * 1024 * 1024 - 1024), 1_048_576,
         "Maximum size of a message value.";
     LeaseMs = 32, "lease_ms", Group, Range::Between(LEASE_MIN_MS, LEASE_MAX_MS), 30_000,

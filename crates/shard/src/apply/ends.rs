@@ -55,7 +55,7 @@ pub(super) fn book(
     record(state, id, partition, happened, effects);
     for end in ended {
         if matches!(end.end, End::Dead(_)) && end.source.is_none() {
-            state.note_end(id, partition, end.seq);
+            state.note_ends(id, partition, Some(end.seq..end.seq.next()));
         }
         if let End::Superseded(_, by) = end.end {
             record_superseded(

@@ -144,7 +144,8 @@ pub(super) fn end(state: &mut State, group: GroupId, partition: Partition, seqs:
     // A dead parent can be retried for as long as its own history lasts, and then reads the results again.
     if matches!(kind, LedgerKind::Dead(_)) {
         for run in named {
-            state.restart_history(run.topic, run.partition, run.first_seq);
+            let end = run.first_seq.get().saturating_add(run.count.into());
+            state.restart_history(run.topic, run.partition, run.first_seq..end.into());
         }
     }
 }

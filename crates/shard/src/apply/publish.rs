@@ -2,7 +2,7 @@
 //! backlog is derived from the partition's last sequence.
 
 use super::capacity::{self, IDLE_LEAST_MS};
-use crate::command::{Publish, PublishBatch, PublishRecord, PublishRun, Room};
+use crate::command::{Publish, PublishBatch, PublishRecord, PublishRun, Room, Times};
 use crate::effect::{AppendEffect, Effect};
 use crate::idempotency::{Digest, FirstUse, IdempotencyKey, KEEP_LEAST_MS};
 use crate::outcome::{LinkError, Outcome, Published, Refusal};
@@ -405,7 +405,7 @@ impl<'a> Admission<'a> {
         // At the shard's limit, no index entry is kept: it can be read again.
         let has_readers = self.topic.needs_index(self.limits.apply_version);
         let wanted = has_readers && self.kept() < self.limits.state_entries_max;
-        let expires_at_ms = self.expiry(record.times.ttl_ms);
+        let expires_at_ms = self.expiry(record.times);
         let state = self.topic.partition_mut(partition.index()).expect("routed to an existing partition");
         let seq = state.last_seq.next();
         state.last_seq = seq;
@@ -463,8 +463,11 @@ impl<'a> Admission<'a> {
     }
 
     /// The expiry time of a message stored now. 0 means never, and is also used for times too large for the index.
-    fn expiry(&self, ttl_ms: u64) -> u64 {
-        let ttl_ms = if ttl_ms == 0 { self.topic.settings.get(Setting::TtlMs) } else { ttl_ms };
+    fn expiry(&self, times: Times) -> u64 {
+        let ttl_ms = match (times.ttl_ms, self.topic.settings.get(Setting::TtlMs)) {
+            (0, ms @ 1..) if self.limits.has(Rule::TopicTtlFollowsDelay) => ms.saturating_add(times.delay_ms),
+            (0, ms) | (ms, _) => ms,
+        };
         let expires_at_ms = self.now.cluster.after_ms(ttl_ms).get();
         if ttl_ms == 0 || expires_at_ms > EXPIRY_MAX_MS { 0 } else { expires_at_ms }
     }

@@ -33,14 +33,12 @@ pub(super) fn record<'a>(
     let time = state.now(found).cluster;
     let has_parents = !found.parents.is_empty();
     let start = effects.len();
-    let mut first_end = Seq::MAX;
+    let mut has_ends = false;
     for one in happened {
         if Mutant::RetryNotInLedger.is_on() && one.attempt > Attempt::FIRST {
             continue;
         }
-        if one.kind.restarts_retention() {
-            first_end = first_end.min(one.seq);
-        }
+        has_ends |= one.kind.restarts_retention();
         if has_parents && one.kind.is_end() {
             parents::end(state, group, partition, one.seq..one.seq.next(), one.kind);
         }
@@ -52,8 +50,14 @@ pub(super) fn record<'a>(
         }
         effects.push(Effect::Ledger(LedgerEffect { topic, partition, event }));
     }
-    if first_end != Seq::MAX {
-        state.note_end(group, partition, first_end);
+    if has_ends {
+        let ends = effects[start..].iter().filter_map(|effect| match effect {
+            Effect::Ledger(LedgerEffect { event, .. }) if event.kind.restarts_retention() => {
+                Some(event.first_seq..Seq::new(event.first_seq.get() + u64::from(event.count)))
+            }
+            _ => None,
+        });
+        state.note_ends(group, partition, ends);
     }
 }
 

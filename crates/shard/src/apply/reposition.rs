@@ -69,11 +69,11 @@ fn tell(state: &mut State, id: GroupId, partition: Partition, range: &Reposition
         Fate::Dropped(reason) => LedgerKind::Dropped(reason),
         Fate::Replayed => LedgerKind::Replayed,
     };
+    let end = range.first.get().saturating_add(range.count).into();
     if kind.restarts_retention() {
-        state.note_end(id, partition, range.first);
+        state.note_ends(id, partition, Some(range.first..end));
     }
     if kind.is_end() && !state.topics[&topic].parents.is_empty() {
-        let end = range.first.get().saturating_add(range.count).into();
         super::parents::end(state, id, partition, range.first..end, kind);
     }
 

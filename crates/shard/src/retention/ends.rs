@@ -9,6 +9,7 @@
 //! until it is settled. So does a job that an unsettled [parent](crate::parents) names, under any age limit.
 
 use std::cell::LazyCell;
+use std::ops::Range;
 use std::sync::Arc;
 
 use mortarmq_delivery::JobState;
@@ -34,9 +35,9 @@ impl State {
         self.has(Rule::JobsAreKeptWithoutWorker) && self.retention_source(topic).settings.preset() == Preset::Jobs
     }
 
-    /// Restarts the retention of the history from `seq` on. Other groups than the working ones do not, so that a nightly replay
+    /// Restarts the retention of the history of some messages. Other groups than the working ones do not, so that a nightly replay
     /// cannot keep a topic forever.
-    pub(crate) fn note_end(&mut self, id: GroupId, partition: Partition, seq: Seq) {
+    pub(crate) fn note_ends(&mut self, id: GroupId, partition: Partition, runs: impl IntoIterator<Item = Range<Seq>>) {
         if !self.has(Rule::RetentionCountsFromEnd) {
             return;
         }
@@ -48,8 +49,9 @@ impl State {
             return;
         }
 
-        let now = self.now(topic).cluster;
-        self.reopen_history(id, partition, seq).end_times.note(seq, now, retention.step_ms());
+        if let Some(first) = self.restart_retention(group.topic, partition, runs) {
+            self.reopen_history(id, partition, first);
+        }
     }
 
     /// Keeps the history of a message that a group has again, even if its earlier events are trimmed.
@@ -59,18 +61,44 @@ impl State {
         }
     }
 
-    /// Restarts the retention of the history that a partition still has from `seq` on, if the partition exists.
-    pub(crate) fn restart_history(&mut self, id: TopicIncarnation, partition: Partition, seq: Seq) {
-        let Some(topic) = self.topics.get(&id) else { return };
-        let retention = self.retention(topic);
-        let now = self.now(topic).cluster;
-        if !retention.counts_from_end() || topic.partitions.get(partition.index()).is_none_or(|it| seq > it.last_seq) {
-            return;
+    /// Restarts the retention of the history that a partition still has of some messages, if the partition exists.
+    pub(crate) fn restart_history(&mut self, id: TopicIncarnation, partition: Partition, seqs: Range<Seq>) {
+        let Some(topic) = self.topics.get(&id).filter(|topic| self.retention(topic).counts_from_end()) else { return };
+        let Some(stored) = topic.partitions.get(partition.index()) else { return };
+
+        let retained = seqs.start.max(stored.kept.history_from)..seqs.end.min(stored.last_seq.next());
+        self.restart_retention(id, partition, (!retained.is_empty()).then_some(retained));
+    }
+
+    /// Returns the first of the messages.
+    fn restart_retention(
+        &mut self,
+        id: TopicIncarnation,
+        partition: Partition,
+        runs: impl IntoIterator<Item = Range<Seq>>,
+    ) -> Option<Seq> {
+        let topic = &self.topics[&id];
+        let (retention, now) = (self.retention(topic), self.now(topic).cluster);
+        let lists_late_ends = self.has(Rule::LateEndsStandAlone) && self.keeps_jobs(topic);
+        let aged = lists_late_ends.then(|| retention.beyond_age(&topic.partitions[partition.index()], now));
+        let late_below = aged.flatten().unwrap_or(Seq::ZERO);
+
+        let kept = self.kept_mut(id, partition);
+        let (mut first, mut first_unlisted) = (Seq::MAX, Seq::MAX);
+        for mut seqs in runs {
+            first = first.min(seqs.start);
+            if seqs.start < late_below && kept.late_ends.note(seqs.start..seqs.end.min(late_below), now, &retention) {
+                seqs.start = late_below;
+            }
+            if !seqs.is_empty() {
+                first_unlisted = first_unlisted.min(seqs.start);
+            }
         }
 
-        let topic = topic_of(&mut self.topics, id).expect("looked up above");
-        let kept = &mut Arc::make_mut(&mut topic.partitions[partition.index()]).kept;
-        kept.end_times.note(seq.max(kept.history_from), now, retention.step_ms());
+        if first_unlisted != Seq::MAX {
+            kept.end_times.note(first_unlisted, now, retention.step_ms());
+        }
+        (first != Seq::MAX).then_some(first)
     }
 
     /// The sequence below which a partition's history may be trimmed for its age at `time`.
@@ -103,7 +131,10 @@ impl State {
         let aged = topic.and_then(|topic| {
             let (retention, now) = (self.retention(topic), self.now_at(topic, time).cluster);
             let stored = topic.partitions.get(partition.index())?;
-            Some((topic, retention.beyond_age(stored, now)?.min(retention.first_recent_end(stored, now))))
+            let first_recent = stored.kept.end_times.first_younger(retention.ms, now).unwrap_or(Seq::MAX);
+            let has_ended_late =
+                move |seq| stored.kept.late_ends.younger(retention.ms, now).any(|it| it.contains(&seq));
+            Some((topic, retention.beyond_age(stored, now)?.min(first_recent), has_ended_late))
         });
         // This search visits every topic.
         let kept_for_parents = LazyCell::new(move || self.first_kept_for_parents(id, partition));
@@ -112,17 +143,21 @@ impl State {
             let is_settled = |group: &String| {
                 self.job(id, group, partition, seq, time).ok().is_none_or(|status| status.state == JobState::Settled)
             };
-            aged.is_some_and(|(topic, below)| seq < below && topic.groups.keys().all(is_settled))
-                && kept_for_parents.is_none_or(|kept| seq < kept)
+            aged.is_some_and(|(topic, below, has_ended_late)| {
+                seq < below && !has_ended_late(seq) && topic.groups.keys().all(is_settled)
+            }) && kept_for_parents.is_none_or(|kept| seq < kept)
         }
     }
 
-    fn reopen_history(&mut self, id: GroupId, partition: Partition, seq: Seq) -> &mut Kept {
-        let topic = topic_of(&mut self.topics, self.groups[&id].topic).expect("invariant 1: a group's topic exists");
-        // `partition_mut` would have every group look at the partition again.
-        let kept = &mut Arc::make_mut(&mut topic.partitions[partition.index()]).kept;
+    fn reopen_history(&mut self, id: GroupId, partition: Partition, seq: Seq) {
+        let kept = self.kept_mut(self.groups[&id].topic, partition);
         kept.history_from = kept.history_from.min(seq);
-        kept
+    }
+
+    fn kept_mut(&mut self, id: TopicIncarnation, partition: Partition) -> &mut Kept {
+        let topic = topic_of(&mut self.topics, id).expect("the caller has looked it up");
+        // `partition_mut` would have every group look at the partition again.
+        &mut Arc::make_mut(&mut topic.partitions[partition.index()]).kept
     }
 }
 
@@ -133,7 +168,10 @@ impl Retention {
 
     /// A lower bound on the messages that have ended less than the age limit ago.
     pub(super) fn first_recent_end(&self, partition: &PartitionState, now: TopicTime) -> Seq {
-        let first = self.counts_from_end().then(|| partition.kept.end_times.first_younger(self.ms, now));
-        first.flatten().unwrap_or(Seq::MAX)
+        if !self.counts_from_end() {
+            return Seq::MAX;
+        }
+        let late = partition.kept.late_ends.younger(self.ms, now).map(|seqs| seqs.start);
+        late.chain(partition.kept.end_times.first_younger(self.ms, now)).min().unwrap_or(Seq::MAX)
     }
 }

@@ -17,6 +17,7 @@
 //! | end times | 8 + n × 16 | from version 5 on: when messages have ended, as the due times | the same |
 //! | deleted groups | 8 + n × 16 | from version 5 on: their number, then each name's hash (8) and end (8) | a finished job that runs again (P6) |
 //! | expiry order | 8 + n × 16, 8 | from version 5 on: the early expiries, as the due times; then the newest expiry | expired messages that fill a queue |
+//! | late ends | 8 + n × 24 | from version 6 on: their number, then each cluster time (8), start (8) and end (8) | an outcome that is lost early, or served late |
 //!
 //! # Group
 //! | field | bytes | meaning | guards against |
@@ -31,6 +32,7 @@ use super::SnapshotError;
 use super::section::Body;
 use crate::retention::Kept;
 use crate::retention::ages::{AGE_STARTS_MAX, AgeStarts};
+use crate::retention::late_ends::{LATE_ENDS_MAX, LateEnds};
 use crate::retention::unfinished::TtlRun;
 use crate::state::Group;
 use crate::state::expiry::{EARLY_EXPIRIES_MAX, ExpiryOrder};
@@ -117,6 +119,26 @@ pub(super) fn take_partition_v5(
         kept.deleted_groups.push(DeletedGroup { name, end });
     }
     Ok(())
+}
+
+pub(super) fn put_late_ends(out: &mut BytesMut, ends: &LateEnds) {
+    out.put_u64(ends.0.len() as u64);
+    for (seqs, time) in &ends.0 {
+        out.put_u64(time.get());
+        out.put_u64(seqs.start.get());
+        out.put_u64(seqs.end.get());
+    }
+}
+
+pub(super) fn take_late_ends(body: &mut Body, last_seq: Seq, now: TopicTime) -> Result<LateEnds, SnapshotError> {
+    let (mut ends, mut time) = (LateEnds::default(), 0);
+    for _ in 0..body.u64_in("late ends", 0, LATE_ENDS_MAX as u64)? {
+        time = body.u64_in("late time", time, now.get())?;
+        let start = body.u64_in("late start", 1, last_seq.get())?;
+        let end = body.u64_in("late end", start + 1, last_seq.next().get())?;
+        ends.0.push_back((Seq::new(start)..Seq::new(end), TopicTime::new(time)));
+    }
+    Ok(ends)
 }
 
 fn put_times(out: &mut BytesMut, times: &[(Seq, TopicTime)]) {

@@ -102,6 +102,9 @@ pub(super) fn put_all(out: &mut BytesMut, topics: &BTreeMap<TopicIncarnation, Ar
                     super::retention::put_partition_v5(out, &partition.kept);
                     super::retention::put_expiry_order(out, &partition.kept.expiry_order);
                 }
+                if version >= 6 {
+                    super::retention::put_late_ends(out, &partition.kept.late_ends);
+                }
             });
         }
         section::put(out, Section::Producers(*id), |out| {
@@ -224,6 +227,9 @@ fn take_kept(body: &mut Body, last_seq: Seq, bytes: u64, head: &Head, now: Now) 
     if head.layout_version() >= 5 {
         super::retention::take_partition_v5(body, &mut kept, last_seq, now.cluster)?;
         kept.expiry_order = super::retention::take_expiry_order(body, last_seq)?;
+    }
+    if head.layout_version() >= 6 {
+        kept.late_ends = super::retention::take_late_ends(body, last_seq, now.cluster)?;
     }
     Ok(kept)
 }

@@ -213,6 +213,35 @@ fn job_behind_a_long_delay_is_not_served_after_its_retention() {
 }
 
 #[test]
+fn jobs_that_end_late_serve_no_other_again() {
+    let mut jobs = Jobs::new(6, &json!({"preset": "jobs"}));
+    for days in [30, 0, 30, 0, 40] {
+        let publish = publish_timed(jobs.topic, 0, 0..1, b"", Times { delay_ms: days * DAY_MS, ttl_ms: 0 });
+        jobs.rig.request(CONNECTION, vec![publish]).unwrap();
+    }
+    assert_eq!(jobs.work("default", &succeed()), 2);
+
+    for (days, ending, expected) in [(31, 2, &[1, 3][..]), (6, 0, &[1, 3]), (4, 1, &[5]), (6, 0, &[5]), (2, 0, &[])] {
+        jobs.pass_days(days);
+        assert_eq!(jobs.work("default", &succeed()), ending);
+        jobs.pass_days(0);
+        assert_eq!((1..=5).filter(|seq| jobs.status(*seq).result.is_some()).collect::<Vec<_>>(), expected);
+    }
+}
+
+#[test]
+fn p4_ttl_of_a_topic_counts_from_the_due_time() {
+    for (version, days, delivered) in [(5, 3, 0), (6, 3, 1), (6, 5, 0)] {
+        let mut jobs = Jobs::new(version, &json!({"ttl_ms": 2 * DAY_MS}));
+        let delayed = publish_timed(jobs.topic, 0, 0..1, b"", Times { delay_ms: 2 * DAY_MS, ttl_ms: 0 });
+        jobs.rig.request(CONNECTION, vec![delayed]).unwrap();
+
+        jobs.pass_days(days);
+        assert_eq!(jobs.work("default", &succeed()), delivered, "at {version}, on day {days}");
+    }
+}
+
+#[test]
 fn job_that_retention_drops_says_so() {
     for (version, state) in [(4, JobState::Ended), (5, JobState::Dropped)] {
         let mut jobs = Jobs::new(version, &json!({"retention_ms": 2 * DAY_MS}));
