@@ -57,6 +57,8 @@ pub struct Parents {
     pub(crate) steps: OrdMap<(Parent, String), Arc<[JobRun]>>,
     /// The open cancels, which outlast the other rows of their parents.
     pub(crate) cancels: OrdMap<Parent, CancelTerms>,
+    /// The unsettled children in this topic that have superseded a job. Their parents' cancels leave them, or that job's work were lost.
+    pub(crate) stand_ins: OrdMap<Parent, ()>,
     kept: OrdMap<(TopicIncarnation, Partition, Seq), u32>,
     run_count: usize,
 }
@@ -97,10 +99,11 @@ impl JobRun {
 }
 
 impl Parents {
-    /// Whether the topic has no parent.
+    /// Whether the topic has no parent and no stand-in.
     #[must_use]
     pub fn is_empty(&self) -> bool {
-        self.steps.is_empty() && self.last_starts.is_empty() && self.waiting.is_empty() && self.cancels.is_empty()
+        let Self { last_starts, waiting, steps, cancels, stand_ins, .. } = self;
+        steps.is_empty() && last_starts.is_empty() && waiting.is_empty() && cancels.is_empty() && stand_ins.is_empty()
     }
 
     /// The cancels that no node has finished.
@@ -156,6 +159,7 @@ impl Parents {
     pub(crate) fn remove(&mut self, parents: Range<Parent>) -> Vec<JobRun> {
         remove_range(&mut self.last_starts, parents.clone());
         remove_range(&mut self.waiting, parents.clone());
+        remove_range(&mut self.stand_ins, parents.clone());
 
         let steps = self.steps.range((parents.start, String::new())..(parents.end, String::new()));
         self.remove_steps(steps.map(|(key, _)| key.clone()).collect())
@@ -170,7 +174,7 @@ impl Parents {
         assert!(rebuilt.kept == self.kept && rebuilt.run_count == self.run_count, "parents, invariant 2");
 
         let parents = self.last_starts.keys().chain(self.waiting.keys()).chain(self.steps.keys().map(|key| &key.0));
-        for parent in parents.chain(self.cancels.keys()) {
+        for parent in parents.chain(self.cancels.keys()).chain(self.stand_ins.keys()) {
             assert!(belongs(*parent), "parents, invariant 1: {parent:?}");
         }
     }

@@ -95,6 +95,12 @@ impl GroupPartition {
         self.latest()?.outdated.get(&seq).copied()
     }
 
+    /// Whether a message has superseded one that is still leased.
+    #[must_use]
+    pub fn follows_lease(&self, seq: Seq) -> bool {
+        self.latest().is_some_and(|latest| latest.outdated.iter().any(|(_, by)| *by == seq))
+    }
+
     /// Keeps a leased message although a later one has arrived during its lease.
     pub(crate) fn forget_successor(&mut self, seq: Seq) {
         if let Some(latest) = self.latest_mut() {

@@ -170,8 +170,6 @@ impl Queue {
         action: JobAction,
         on_progress: impl Fn(CanceledChildren),
     ) -> (CanceledChildren, bool) {
-        let waits_for_runs = action == JobAction::Cancel && self.has(Rule::CancelWaitsForRun);
-        let action = if waits_for_runs { JobAction::CancelAfterRun } else { action };
         let gives_up_at = Instant::now() + PATIENCE;
 
         let (mut counts, mut is_final) = (CanceledChildren::default(), true);
@@ -222,7 +220,18 @@ impl Queue {
             return Ok(Default::default());
         }
 
-        let (_, response) = self.change_job(caller, job.clone(), action).await?;
+        let first = if self.has(Rule::CancelWaitsForRun) { JobAction::CancelAfterRun } else { action };
+        let (_, mut response) = self.change_job(caller, job.clone(), first).await?;
+        if first == JobAction::CancelAfterRun && !response.view.has_ended() {
+            // It runs in place of a job that it has superseded, and needs its own children for that.
+            if response.is_conflict {
+                return Ok((CanceledChildren { canceled: 0, left: 1 }, Vec::new()));
+            }
+            if action == JobAction::CancelRunning {
+                (_, response) = self.change_job(caller, job.clone(), action).await?;
+            }
+        }
+
         let own = match response.view.state {
             // A job that has succeeded meant its children to outlive it.
             JobState::Done => return Ok(Default::default()),

@@ -60,6 +60,9 @@ pub(super) fn apply(state: &mut State, change: &ChangeJob, effects: &mut Vec<Eff
     }
 
     let job = Parent { group: id, partition: change.partition, seq: change.seq };
+    if change.action == JobAction::CancelAfterRun && super::parents::stands_in(state, job) {
+        return Ok(Outcome::Job { code: JobCode::Conflict, status: before });
+    }
     match change_message(state, job, change.action, change.request_id, effects) {
         Ok(()) => Ok(Outcome::Job { code: JobCode::Done, status: status(state)? }),
         Err(Refused::Leased | Refused::Settled | Refused::Unsettled) => {

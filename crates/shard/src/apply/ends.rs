@@ -4,6 +4,7 @@ use super::record::{Happened, record};
 use super::{dead_letter, drop_dead, trim};
 use crate::effect::Effect;
 use crate::ledger::{LedgerKind, SUCCESSOR_PREFIX};
+use crate::parents::Parent;
 use crate::state::State;
 use mortarmq_delivery::{Death, DropReason, End, Ended, Grant, Superseded};
 use mortarmq_types::{Cause, DeliveryId, GroupId, Mutant, Partition, mutant};
@@ -83,6 +84,7 @@ pub(super) fn record_superseded(
     let detail = format!("{SUCCESSOR_PREFIX}{}", one.by);
     let happened = drop_dead::happened(one.seq, one.previous, DropReason::Superseded, &detail);
     record(state, id, partition, std::iter::once(happened), effects);
+    super::parents::note_stand_in(state, Parent { group: id, partition, seq: one.by });
 }
 
 /// The ledger entries for an ended delivery: the end itself, and a drop if retention or a cancel was waiting for it.

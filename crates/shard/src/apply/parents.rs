@@ -129,6 +129,26 @@ pub(super) fn cancel_tree(
     Ok(outcome)
 }
 
+/// Follows a job that has superseded another. Only one that may be a child needs a row.
+pub(super) fn note_stand_in(state: &mut State, job: Parent) {
+    let group = &state.groups[&job.group];
+    // The search visits every topic, and a start ties the topic of its children to that of their parent.
+    let has_family = state.ties.label(group.topic).is_some() || !state.topics[&group.topic].parents.is_empty();
+    let may_be_child =
+        has_family && state.first_kept_for_parents(group.topic, job.partition).is_some_and(|first| first <= job.seq);
+    let status = || state.job(group.topic, &group.name, job.partition, job.seq, state.time);
+
+    if may_be_child && status().is_ok_and(|status| !status.state.has_ended()) {
+        state.parents_mut(job.group).stand_ins.insert(job, ());
+    }
+}
+
+/// Whether a job runs in place of another, or will if that one's lease fails.
+pub(super) fn stands_in(state: &State, job: Parent) -> bool {
+    state.parents_of(job.group).is_some_and(|parents| parents.stand_ins.contains_key(&job))
+        || state.groups[&job.group].partitions[job.partition.index()].follows_lease(job.seq)
+}
+
 pub(super) fn close_cancel(state: &mut State, parent: Parent) -> Outcome {
     if state.has_open_cancel(parent) {
         state.parents_mut(parent.group).cancels.remove(&parent);

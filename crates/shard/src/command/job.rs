@@ -30,7 +30,8 @@ pub enum JobAction {
     },
     /// As `Cancel`, but also if the message is leased. It is then dropped when that lease ends. Needs apply version 5.
     CancelRunning,
-    /// As `Cancel`, but a leased message finishes its run. It is dropped unless that run acks or dead-letters it. Needs apply version 6.
+    /// The cancel of a child. As `Cancel`, but a leased message finishes its run, and is dropped unless that run acks or dead-letters it.
+    /// One that has superseded another is a conflict. Needs apply version 6.
     CancelAfterRun,
 }
 

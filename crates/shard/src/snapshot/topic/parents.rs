@@ -1,6 +1,6 @@
 //! The section of a snapshot (kind 30) that holds the [parents](crate::parents). It is absent if no topic has one.
 //!
-//! It has a count (8 bytes), and then for each such topic, by ascending id, that id (8) and four tables. A table has a count (8), and
+//! It has a count (8 bytes), and then for each such topic, by ascending id, that id (8) and five tables. A table has a count (8), and
 //! each of its rows starts with a parent: its group (8), partition (2) and sequence (8).
 //!
 //! | table | rest of a row | guards against |
@@ -9,6 +9,7 @@
 //! | waits | delivery (8) | a parent that is never woken |
 //! | steps | name (2 + n), run count (8), runs: topic (8), partition (2), first sequence (8), count (2) | a result that is lost early |
 //! | open cancels | stops running jobs (1), caller (2 + n) | children that outlive their parent's cancel |
+//! | stand-ins | nothing; the row names a child | a superseded job's work that is lost with the child |
 
 use bytes::{BufMut, BytesMut};
 use mortarmq_types::{DeliveryId, GroupId, Partition, Seq, TopicIncarnation};
@@ -81,6 +82,9 @@ fn put_tables(out: &mut BytesMut, parents: &Parents) {
         out.put_u8((*stops_running).into());
         section::put_text(out, caller);
     }
+
+    out.put_u64(parents.stand_ins.len() as u64);
+    parents.stand_ins.keys().for_each(|child| put_parent(out, *child));
 }
 
 fn put_parent(out: &mut BytesMut, parent: Parent) {
@@ -107,6 +111,9 @@ fn take_tables(body: &mut Body, topic: &Topic) -> Result<Parents, SnapshotError>
         let parent = take_parent(body, topic)?;
         let terms = CancelTerms { stops_running: body.u8()? != 0, caller: body.text("caller")? };
         parents.cancels.insert(parent, terms);
+    }
+    for _ in 0..body.count("stand-ins", PARENT_BYTES)? {
+        parents.stand_ins.insert(take_parent(body, topic)?, ());
     }
     Ok(parents)
 }

@@ -53,6 +53,35 @@ fn begin_cancel(node: &Cluster, mail: &Topic, job: &str) -> TcpStream {
 }
 
 #[test]
+fn p4_cancel_leaves_a_child_that_runs_in_place_of_another_job() {
+    for query in ["", "?running=true"] {
+        let (mut node, mail) = queue(json!({}));
+        let parts = mail.api.create("parts", json!({"partitions": 1, "preset": "jobs"}));
+        let unique = |key| json!({"payload": 7, "key": key, "headers": {"mortarmq-unique": "parts"}});
+        parts.produce_batch(json!([unique("running"), unique("waiting")])).expect(202);
+        let running = parts.take("wait=5s&lease_ms=600000");
+
+        let job = enqueue(&mail);
+        let lease = mail.take("lease_ms=600000");
+        let mut body = start_body(&lease, 1, 0);
+        body["messages"] = json!(["running", "waiting", "own"].map(unique));
+        let ids = mail.post("/start", body.to_string()).expect(202).json()["ids"].as_array().unwrap().clone();
+        wait(&mail, &lease, &ids);
+        wait_for(LONG, || (status(&parts, 1)["cause"] == "superseded").then_some(()));
+        node.nodes[0].kill();
+        node.serve(&[0]);
+
+        let canceled = mail.api.post(&format!("{job}/cancel{query}"), json!({})).expect(200).json();
+        assert_eq!(canceled["children"], json!({"canceled": 1, "left": 2}));
+        parts.settle(&running, "settle=nack").expect(204);
+        assert_eq!([2, 3, 4].map(|offset| status(&parts, offset)["state_name"] == "canceled"), [false, false, true]);
+
+        // A cancel of the child itself is what its caller has asked for.
+        parts.post("/jobs/0/3/cancel", "{}".to_owned()).expect(200);
+    }
+}
+
+#[test]
 fn p3_repeated_start_returns_the_same_children() {
     let (mut node, mail) = queue(json!({}));
     let parts = mail.api.create("parts", json!({"partitions": 3}));
