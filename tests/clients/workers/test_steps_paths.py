@@ -175,6 +175,23 @@ def test_a_step_that_lost_against_a_timer_loses_again(steps, style, keep):
     assert steps.steps_run(job) == ["slow", "fallback"]
 
 
+@pytest.mark.parametrize(("timer_ms", "is_in_time"), [(500, False), (HOUR_MS, True)])
+def test_a_step_that_ends_before_the_next_begins_is_as_late_in_a_resume(steps, timer_ms, is_in_time):
+    steps.serve()
+    job = steps.enqueue(op("in_time", script=[run("slow", op("work", ms=1500))], timer_ms=timer_ms), pause())
+    assert resume(steps, job)[0] is is_in_time
+
+
+@python_only
+def test_no_step_goes_past_an_error_that_lies_unread_in_its_future(steps):
+    steps.serve()
+    fetches = [run("fetch 0"), run("fetch 1", op("fail_once", mark="mark"))]
+    job = steps.enqueue(op("each", script=fetches, then=[run("store 0"), run("store 1")]))
+
+    steps.result(job)
+    assert sorted(steps.steps_run(job)) == ["fetch 0", "fetch 1", "fetch 1", "store 0", "store 1"]
+
+
 @pytest.mark.parametrize("kind", ["run", "sleep", "wait"])
 def test_a_step_that_lost_against_a_timer_and_has_not_ended_loses_after_a_kill(steps, kind):
     steps.serve()

@@ -24,7 +24,8 @@ const moduleCache = [];
 
 class Agent {
   history = [];
-  calls = 0;
+  cost = 0;
+  _calls = 0;
 }
 
 class CodedError extends Error {
@@ -115,7 +116,8 @@ class Interpreter {
     const [results, seen, groups] = [Array(size).fill(0), new Set(), { all: [] }];
     const by_id = { ...results };
     const cache = moduleCache;
-    const logger = { lines: 0, log: () => logger.lines++ };
+    const logger = { _lines: 0, log: () => logger._lines++ };
+    const output = { text: "", toString: () => output.text };
     const agent = new Agent();
     const [counts, rows, stats] = [{ ...results }, results.map(() => ({ n: 0 })), { since: new Date(0) }];
     const pages = change === "pages" ? [1, 2].values() : undefined;
@@ -128,13 +130,15 @@ class Interpreter {
       if (change === "seen") seen.add(1);
       if (change === "by_id") by_id[size] = 1;
       if (change === "groups") groups.all.push(1);
-      if (change === "agent") agent.history.push(1);
+      if (change === "agent" && size) agent.cost++;
+      else if (change === "agent") agent.history.push(1);
+      if (change === "output") output.text += "row";
       if (change === "counts") counts[size - 1]++;
       if (change === "rows") rows.at(-1).n++;
       if (change === "stats") stats.since.setUTCMonth(1);
       if (change === "pages") pages.next();
       if (change !== "harmless") return;
-      agent.calls++;
+      agent._calls++;
       own.push(results.length, total);
       cache.push(tokens++);
       logger.log();
@@ -212,6 +216,14 @@ class Interpreter {
 
   race({ script }) {
     return Promise.race(script.map((operation) => this.performOne(operation)));
+  }
+
+  /** Whether a step has ended before a timer. It waits for the step in any case. */
+  async in_time({ script: [{ name, script }], timer_ms }) {
+    const slow = this.step.run(name, () => this.perform(script));
+    const isInTime = await Promise.race([slow.then(() => true), sleep(timer_ms, false)]);
+    await slow;
+    return isInTime;
   }
 
   timed_sleep({ name, ms, timer_ms }) {

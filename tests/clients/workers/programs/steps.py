@@ -9,6 +9,7 @@ import contextvars
 import dataclasses
 import functools
 import inspect
+import io
 import itertools
 import json
 import logging
@@ -40,7 +41,7 @@ class Stats:
 
 class Agent:
     def __init__(self):
-        self.history, self.calls = [], 0
+        self.history, self.cost, self._calls = [], 0, 0
 
 
 class CodedError(Exception):
@@ -147,6 +148,7 @@ class Interpreter:
         results, seen, by_id, groups = [0] * size, set(), dict.fromkeys(range(size), 0), {"all": []}
         total, cache, logger, agent = 0, module_cache, logging.getLogger("collect"), Agent()
         counts, rows, stats = dict.fromkeys(range(size), 0), [{"n": 0} for _ in range(size)], Stats()
+        output = io.StringIO()
         pages = iter([1, 2]) if change == "pages" else None
 
         def make_change(given):
@@ -163,8 +165,12 @@ class Interpreter:
                     by_id[size] = 1
                 case "groups":
                     groups["all"].append(1)
+                case "agent" if size:
+                    agent.cost += 1
                 case "agent":
                     agent.history.append(1)
+                case "output":
+                    output.write("row")
                 case "counts":
                     counts[size - 1] += 1
                 case "rows":
@@ -174,7 +180,7 @@ class Interpreter:
                 case "pages":
                     next(pages)
                 case "harmless":
-                    agent.calls += 1
+                    agent._calls += 1
                     own.append(len(results))
                     given.append(1)
                     cache.append(1)
@@ -272,6 +278,31 @@ class Interpreter:
         for loser in [] if keep else calls:
             loser.cancel()
         return next(it for it in calls if it in ended).result()
+
+    async def do_in_time(self, script, timer_ms):
+        """Whether the operations have ended before a timer. It waits for them in any case."""
+        if IS_ASYNC:
+            task = asyncio.create_task(self.perform(script))
+            ended, _ = await asyncio.wait([task], timeout=timer_ms / 1000)
+            await task
+        else:
+            with ThreadPoolExecutor() as threads:
+                future = threads.submit(contextvars.copy_context().run, complete, self.perform(script))
+                ended, _ = wait([future], timer_ms / 1000)
+        return bool(ended)
+
+    async def do_each(self, script, then):
+        """Starts all operations, and once they have ended, reads each result and performs its operation of `then`."""
+        if IS_ASYNC:
+            calls = [asyncio.create_task(self.perform_one(op)) for op in script]
+            await asyncio.wait(calls)
+        else:
+            with ThreadPoolExecutor() as pool:
+                calls = [pool.submit(contextvars.copy_context().run, complete, self.perform_one(op)) for op in script]
+
+        for ended, op in zip(calls, then, strict=True):
+            ended.result()
+            await self.perform_one(op)
 
     def do_timed_sleep(self, name, ms, timer_ms):
         return asyncio.wait_for(step.asleep(name, ms / 1000), timer_ms / 1000)

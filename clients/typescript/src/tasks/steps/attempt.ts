@@ -30,7 +30,11 @@ export class Steps implements Step {
     this.#saved = this.#run.saved;
   }
 
-  async run<T>(name: string, ...rest: unknown[]): Promise<T> {
+  run<T>(name: string, ...rest: unknown[]): Promise<T> {
+    return this.#run.watchRun(name, this.#runFunction(name, rest));
+  }
+
+  async #runFunction<T>(name: string, rest: unknown[]): Promise<T> {
     const [options, action] = (rest.length === 2 ? rest : [{}, ...rest]) as [StepOptions, unknown];
     if (typeof action !== "function" || typeof options !== "object" || rest.length > 2) {
       throw new TypeError("expected the name of a step, any options, and then a function without arguments");

@@ -104,8 +104,11 @@ export class Captures {
   #watchContents(value: unknown): { tests: (() => boolean)[]; cost: number } {
     const tests = [];
     const values = new Set([value]);
-    if (!this.#lastingValues.has(value as object) && !isContainer(value)) {
-      for (const it of collectionsIn(value)) values.add(it);
+    if (!this.#lastingValues.has(value as object) && !isContainer(value) && hasFields(value)) {
+      const keys = Object.keys(value).filter((key) => !key.startsWith("_"));
+      const fields = valuesOf(value, keys);
+      tests.push(() => valuesOf(value, keys).every((field, at) => Object.is(field, fields[at])));
+      for (const it of fields.filter(isCollection)) values.add(it);
     }
 
     let cost = 1;
@@ -206,7 +209,7 @@ export function isPlain(value: unknown): value is object {
   return prototype === null || Object.getPrototypeOf(prototype) === null;
 }
 
-/** An instance of another class, or an object with methods, may be a client or a logger, which changes itself. */
+/** An instance of another class, or an object with methods, may be a client, whose inner objects change themselves. */
 function isContainer(value: unknown): value is object {
   if (isCollection(value) || types.isDate(value)) return true;
   return isPlain(value) && !itemsOf(value).some((it) => typeof it === "function");
@@ -216,11 +219,10 @@ function isIterator(value: unknown): value is object {
   return typeof value === "object" && !types.isProxy(value) && ITERATOR.test(Object.prototype.toString.call(value));
 }
 
-/** The numbers and texts of an object may count calls or hold a token, but its public collections collect something. */
-function collectionsIn(value: unknown): unknown[] {
-  if (typeof value !== "object" || value === null || types.isProxy(value) || value instanceof EventEmitter) return [];
-  const keys = Object.keys(value).filter((key) => !key.startsWith("_"));
-  return valuesOf(value, keys).filter(isCollection);
+/** A connection or a stream changes its public fields itself. */
+function hasFields(value: unknown): value is object {
+  if (typeof value !== "object" || value === null) return false;
+  return !(types.isProxy(value) || value instanceof EventEmitter || ArrayBuffer.isView(value));
 }
 
 function sizeOf(container: object): number {

@@ -46,7 +46,7 @@ export async function loop(
     const variable = findChange(isLast);
     if (variable === undefined) return undefined;
     const problem = `a round of the loop "${outer.prefix}${name}" has changed "${variable}", which a resume would lose`;
-    return run.fail(new Refusal(`${problem}; keep it in the loop's state`)) as Refusal;
+    return run.fail(new Refusal(`${problem}; keep it in the loop's state, or create it inside the round`)) as Refusal;
   }
 
   while ("state" in position) {

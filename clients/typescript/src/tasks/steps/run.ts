@@ -12,7 +12,7 @@ import { currentBranch, Failures, type Unsaved } from "./failures.js";
 import type { Host } from "./host.js";
 import { Overtakes } from "./overtakes.js";
 import { Reporter } from "./progress.js";
-import { watchForRace } from "./races.js";
+import { follow, watchForRace } from "./races.js";
 import { Refusal } from "./refusal.js";
 import { hiddenName, Scope } from "./saved/names.js";
 import { SavedValues, type Digests, type Form, type Forms, type SaveOptions } from "./saved/index.js";
@@ -98,6 +98,15 @@ export class Run {
     const earlier = this.saved.get(name) as Digests | undefined;
     if (!isSaved) this.saved.set(name, digests);
     else if (earlier) checkReplay(step, earlier, digests);
+  }
+
+  /** Returns the promise of a `run` that has just been called. */
+  watchRun<T>(name: string, promise: Promise<T>): Promise<T> {
+    const { prefix } = this.scope;
+    let awaits = 0;
+    return follow(promise, () => {
+      if (awaits++ > 0) this.turns.awaitAgain(prefix + name);
+    });
   }
 
   /** Returns the promise of a sleep or wait that has just been called. */

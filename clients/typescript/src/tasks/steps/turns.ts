@@ -91,6 +91,8 @@ export class Turns {
    * so a later run would hand them over after every saved result. Each function saves an order, once there are any.
    */
   readonly #unordered = new Map<string, (order: Order) => void>();
+  /** Whether the order of a saved step has changed since a step last began. */
+  #hasChangedOrder = false;
   #nextNumber = 0;
   #handovers = 0;
   /** The calls of `save` and `load` that are in progress. */
@@ -121,6 +123,7 @@ export class Turns {
     const turn = new Turn(name, prefix);
     turn.handovers = this.#handovers;
     turn.overlaps = this.#open.size > 0;
+    [turn.hasOvertaken, this.#hasChangedOrder] = [this.#hasChangedOrder, false];
     if (this.#open.size === 1) for (const other of this.#open) other.overlaps = true;
     if (!this.#isReacting) this.#overtake(turn);
     if (turn.overlaps && this.#unordered.size > 0) {
@@ -142,6 +145,22 @@ export class Turns {
 
   markRaced(name: string): void {
     for (const turn of this.#open) turn.isRaced ||= turn.name === name;
+  }
+
+  /** If no step has caused that, this one may have lost a race against a timer. A resume holds it until the same point. */
+  awaitAgain(name: string): void {
+    const mark = `$again/${name}`;
+    const turn = this.#isReacting ? undefined : [...this.#open].find((it) => it.name === name);
+    if (!turn || turn.begun.includes(mark)) return;
+
+    this.#begun.add(mark);
+    turn.overlaps = true;
+    turn.begun = [...turn.begun.slice(1 - BEGUN_MAX), mark];
+    if (turn.number !== undefined && turn.onOvertaken) {
+      turn.onOvertaken(turn);
+      this.#hasChangedOrder = true;
+    }
+    this.#react();
   }
 
   /** Resolves when the function may have a saved result. */

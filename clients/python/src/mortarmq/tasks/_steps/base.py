@@ -49,6 +49,8 @@ class Unsaved:
     put: Callable[[], None]
     origin: Origin | None
     """`None` for a wait without an error, which any step goes past."""
+    changes: int
+    """Those of its steps when the function got it."""
     is_canceled: bool = False
     tentative: "Tentative | None" = None
 
@@ -128,7 +130,7 @@ class Steps(ABC):
                 for it in step.rounds:
                     it.names.append(name)
             self.open.add(step)
-            self.changes += 1
+            self.changes = step.number = self.changes + 1
             if not step.is_cursor and self.order.begin(step):
                 self._passed += 1
 
@@ -168,7 +170,7 @@ class Steps(ABC):
         """Call it in the branch of the step, just before the function gets its result."""
         with self._lock:
             origin = Origin(error, (it.branch for it in self.open)) if error is not None or is_canceled else None
-            self._unsaved.append(Unsaved(name, put, origin, is_canceled, tentative))
+            self._unsaved.append(Unsaved(name, put, origin, self.changes, is_canceled, tentative))
 
     async def go_past(self, step: OpenStep) -> None:
         """Precedes each step. None may act on an error that a later run might not get."""
@@ -183,7 +185,11 @@ class Steps(ABC):
         if suspension := self.suspension():
             raise suspension
 
-        self.put_unsaved(lambda it: it.origin is None or it.origin.is_passed_here())
+        def is_passed(result: Unsaved) -> bool:
+            is_later = result.tentative is not None and result.changes >= step.number
+            return result.origin is None or (not is_later and result.origin.is_passed_here())
+
+        self.put_unsaved(is_passed)
         await self.keep_unsaved(step)
 
     async def keep_unsaved(self, step: OpenStep) -> None:

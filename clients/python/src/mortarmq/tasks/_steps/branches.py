@@ -10,7 +10,7 @@ import sys
 import threading
 import traceback
 from collections.abc import Iterable, Iterator
-from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import suppress
 from contextvars import ContextVar
 from functools import partial
@@ -46,19 +46,43 @@ class Origin:
     def __init__(self, error: BaseException | None, others: Iterable[Branch]) -> None:
         self._error = error
         self._others = set(others)
-        self._tasks = _tasks_above(current_branch())
+        self._tasks = _tasks_above(branch := current_branch())
         self._waiters = [it for task in self._tasks for it in waiters_of(task)]
         self._frames = _current_frames()
         self._is_passed = False
+        self._task = branch if isinstance(branch, asyncio.Task) else None
+        self._was_read = False
+        if error is not None and self._task is None:
+            self._watch_future()
         _origins.set((*(it for it in _origins.get() if not it._is_passed), self))
 
     def is_passed_here(self) -> bool:
         """Whether a step that the caller begins goes past the failure."""
         branch = current_branch()
+        if not self._is_passed and self._lies_unread():
+            return False
         if self._is_passed or branch is own_branch.get() or self in _origins.get() or not self._is_sibling(branch):
             self._is_passed = True
             self._frames = set()
         return self._is_passed
+
+    def _watch_future(self) -> None:
+        """A pool's future has no sign that its error was read, unless `result` has raised it."""
+        items = (it.f_locals.get("self") for it in self._frames if _is_of_pool(it))
+        if future := next((it.future for it in items if it is not None and hasattr(it, "future")), None):
+            future.exception = partial(self._read, future)
+
+    def _read(self, future: Future[Any], timeout: float | None = None) -> BaseException | None:
+        self._was_read = True
+        return Future.exception(future, timeout)
+
+    def _lies_unread(self) -> bool:
+        """Whether the error has ended its branch, and no code has taken it from that branch's future."""
+        if self._error is None or (trace := self._error.__traceback__) is None:
+            return False
+        if task := self._task:
+            return getattr(task, "_exception", None) is self._error and getattr(task, "_log_traceback", False)
+        return not self._was_read and trace.tb_frame in self._frames and _is_of_pool(trace.tb_frame)
 
     def is_in_ended_pool(self) -> bool:
         """Whether the error lies in a future whose pool has ended. Nothing shows if the function has read it there."""

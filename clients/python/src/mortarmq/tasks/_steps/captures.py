@@ -6,8 +6,9 @@ import sysconfig
 from collections import Counter, OrderedDict, defaultdict, deque
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
-from dataclasses import is_dataclass
+from enum import Enum
 from functools import lru_cache, partial
+from io import BytesIO, StringIO
 from types import BuiltinMethodType, CellType, FunctionType, MethodType, SimpleNamespace
 from typing import Any, NamedTuple
 
@@ -56,17 +57,12 @@ class Captures:
         """Each container of the run in a value, with its size, and its items while there are few."""
         contents: list[tuple[Any, int, list[object] | None]] = []
         values: list[Any] = [value]
-        if id(value) not in self._lasting and _is_of_application(type(value)):
-            # Its numbers and texts may count calls or hold a token, but its containers collect something.
-            values += getattr(value, "__dict__", {}).values()
-
         seen: set[int] = set()
         for it in values:
-            container = vars(it) if _is_record(type(it)) and hasattr(it, "__dict__") else it
-            if type(container) in _CONTAINERS and id(it) not in self._lasting and id(it) not in seen:
+            if _is_container(type(it)) and id(it) not in self._lasting and id(it) not in seen:
                 seen.add(id(it))
-                items = _items_of(container) if len(values) + len(container) <= _ITEMS_MAX else None
-                contents.append((container, len(container), items))
+                items = _items_of(it) if len(values) + _size_of(it) <= _ITEMS_MAX else None
+                contents.append((it, _size_of(it), items))
                 values += items or ()
         return contents
 
@@ -115,7 +111,7 @@ class Snapshot:
         self._variables = []
         for variable in captures.variables_of(function):
             contents = captures.contents_of(variable.value)
-            interval = 1 + sum(size for _, size, items in contents if items) // _ITEMS_PER_ROUND
+            interval = 1 + sum(len(items) for _, _, items in contents if items) // _ITEMS_PER_ROUND
             self._variables.append((variable, variable.value, contents, interval))
         self._rounds = -1
 
@@ -126,21 +122,17 @@ class Snapshot:
             if not _is_same(variable.value, value) or self._captures.is_iterator_of_run(value):
                 return variable.name
             for container, size, items in contents if is_last or self._rounds % interval == 0 else ():
-                if len(container) != size or (items and not all(map(_is_same, _items_of(container), items))):
+                if _size_of(container) != size or (items and not all(map(_is_same, _items_of(container), items))):
                     return variable.name
         return None
 
 
 @lru_cache
-def _is_record(kind: type) -> bool:
-    """Whether it only holds values. An object with methods may be a client, which changes itself."""
-    has_methods = any(inspect.isroutine(it) and not name.startswith("__") for name, it in vars(kind).items())
-    return kind is SimpleNamespace or (is_dataclass(kind) and not has_methods and _is_of_application(kind))
-
-
-def _is_of_application(kind: type) -> bool:
+def _is_container(kind: type) -> bool:
+    """Includes the application's own classes."""
     file = getattr(sys.modules.get(kind.__module__), "__file__", None)
-    return file is not None and not any(it in file for it in _LIBRARIES)
+    is_own = file is not None and not any(it in file for it in _LIBRARIES) and not issubclass(kind, type | Enum)
+    return is_own or kind in _CONTAINERS or kind in (SimpleNamespace, StringIO, BytesIO)
 
 
 def _arguments_of(call: "partial[Any]") -> list[Variable]:
@@ -152,7 +144,16 @@ def _arguments_of(call: "partial[Any]") -> list[Variable]:
     return [Variable(name, CellType(value)) for name, value in (positional | call.keywords).items()]
 
 
+def _size_of(container: Any) -> int:
+    """An object has none, since it may add an attribute to cache a value."""
+    if type(container) in (StringIO, BytesIO):
+        return 0 if container.closed else int(container.tell())
+    return len(container) if type(container) in _CONTAINERS else 0
+
+
 def _items_of(container: Any) -> list[object]:
+    if type(container) not in _CONTAINERS:
+        return [it for name, it in getattr(container, "__dict__", {}).copy().items() if not name.startswith("_")]
     return [*container, *container.values()] if isinstance(container, dict) else list(container)
 
 

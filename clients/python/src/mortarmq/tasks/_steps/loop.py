@@ -57,7 +57,7 @@ async def loop(step: OpenStep, function: Callable[[Any], Any], state: object) ->
 def _check_unchanged(step: OpenStep, snapshot: Snapshot, *, is_last: bool) -> None:
     if name := snapshot.find_change(is_last=is_last):
         problem = f"a round of the loop {step.name!r} has changed {name!r}, which a resume would lose"
-        raise step.steps.refuse(Reject(f"{problem}; keep it in the loop's state"))
+        raise step.steps.refuse(Reject(f"{problem}; keep it in the loop's state, or create it inside the round"))
 
 
 async def _wait_for_children(step: OpenStep, this_round: Round) -> None:

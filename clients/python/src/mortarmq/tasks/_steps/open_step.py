@@ -19,7 +19,7 @@ from .._runner.execution import Suspension
 from .branches import current_branch, own_branch, take_loop_turns, waiters_of, waiting_chain
 from .order import Position
 from .saved import MISSING
-from .timers import seconds_to_timeout
+from .timers import first_deadline, seconds_to_timeout
 
 if TYPE_CHECKING:
     from ..job import Job
@@ -30,6 +30,7 @@ T = TypeVar("T")
 POLL_INTERVAL = 0.005
 _DOZE = 0.05
 _THREAD_START = 0.025
+_LATE_MARGIN = 1.0
 
 inside_run: ContextVar["OpenStep | None"] = ContextVar("mortarmq_inside_run", default=None)
 """The step whose function is running."""
@@ -82,6 +83,8 @@ class OpenStep:
         """The name under which it is saved."""
         self.record_name = self.name
         """The name of its `record` and `open_record`. The broker saves a start, so there it is a further one."""
+        self.number = 0
+        """The `changes` of its steps once it has begun."""
         self.is_hidden = is_hidden
         """Whether it is a part of a loop, whose name needs no check."""
         self.is_cursor = False
@@ -92,6 +95,8 @@ class OpenStep:
         self.outer = outer if (outer := inside_run.get()) and outer.steps is steps else None
         """The step whose function has called this one."""
         self.has_begun_beside_others = False
+        self.deadline = math.inf
+        """When a timer makes another branch stop waiting for its new result, by `now`."""
         self.position: Position | None = None
         self.record: dict[str, Any] | None = None
         """Its result in the saved form, once this run has put it."""
@@ -168,6 +173,8 @@ class OpenStep:
             # The others run again, and end after this step. A later run must not let each wait for the other.
             position["after"] = [it for it in after if it in earlier]
             self.steps.put(self.record_name, saved)
+        if position and position.get("is_late"):
+            await self.outlast(await self.find_deadline(), position["ms"])
         await self.steps.order.replay(self, position, earlier)
         await self.steps.order.take_turn(self)
 
@@ -207,6 +214,26 @@ class OpenStep:
     async def seconds_to_timeout(self) -> float:
         """The time until a timer makes the function stop waiting for it. That of a thread cannot be seen."""
         return math.inf
+
+    async def find_deadline(self) -> float:
+        """When a timer makes another branch stop waiting for it, by `now`. It is infinite without one."""
+        if self.is_own:
+            return math.inf
+        await self.let_others_act()
+        return self.steps.order.threads.first_deadline()
+
+    async def outlast(self, deadline: float, at_most_ms: int) -> None:
+        """Returns when that timer has fired. A deploy may have made it longer, so the wait has a limit."""
+        until = self.now() + at_most_ms / 1000 + _LATE_MARGIN
+        while await self.find_deadline() <= deadline < math.inf and self.now() < until:
+            if self.is_late or self.steps.suspension():
+                return
+            self.steps.check_lease()
+            await self.doze()
+        await self.let_others_act()
+
+    def now(self) -> float:
+        return time.monotonic()
 
     async def let_others_act(self) -> None:
         """Returns when the other branches have reached their next steps, or wait for something else."""
@@ -255,6 +282,12 @@ class AsyncStep(OpenStep):
 
     async def seconds_to_timeout(self) -> float:
         return await asyncio.create_task(seconds_to_timeout(self.branch))
+
+    async def find_deadline(self) -> float:
+        return math.inf if self.is_own else first_deadline(self.branch)
+
+    def now(self) -> float:
+        return self.branch.get_loop().time()
 
     async def let_others_act(self) -> None:
         await super().let_others_act()

@@ -36,6 +36,8 @@ class Position(TypedDict):
     """The last step that had begun."""
     ms: int
     """The time from the run's first step to this one's end."""
+    is_late: NotRequired[bool]
+    """Whether a timer had made the function stop waiting for it."""
     latest: NotRequired[str]
     """For a step without a result, the name of the value that may have a later position."""
 
@@ -201,7 +203,19 @@ class Order:
         await self._wait(step, lambda: None if next(iter(self._queue)) is step else step)
         if self._follows_result or self.threads.has_others():
             await step.let_others_act()
+        if step.deadline <= step.now():
+            await self._mark_late(step)
         self._follows_result = len(self._open) > 1
+
+    async def _mark_late(self, step: "OpenStep") -> None:
+        """Its replay would be in time, although no step may have begun that shows the difference."""
+        await step.outlast(step.deadline, 0)
+        with self._lock:
+            step.position = {**(step.position or self._position([])), "ms": self.elapsed_ms, "is_late": True}
+            if step.record is None:
+                return
+            step.put()
+        await step.offload(step.steps.values.flush)
 
     def leave(self, step: "OpenStep") -> None:
         with self._lock:

@@ -124,6 +124,7 @@ async def _call_and_save(
     converter: Converter,
     digests: Digests | None,
 ) -> Ending:
+    step.deadline = await step.find_deadline()
     await step.steps.confirm_lease(step)
     steps, started_at = step.steps, time.monotonic()
     token = inside_run.set(step)

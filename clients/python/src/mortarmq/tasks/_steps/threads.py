@@ -5,7 +5,9 @@ in the next. Python has no interface for that, so this reads where each thread i
 """
 
 import asyncio
+import math
 import threading
+import time
 from collections import Counter
 from collections.abc import Callable, Iterator, Mapping
 from concurrent import futures
@@ -35,6 +37,8 @@ class Threads:
         self._looks: Counter[tuple[CodeType, int]] = Counter()
         """How often a thread was found at each instruction."""
         self._loop_turns: futures.Future[None] | None = None
+        self._deadlines: dict[object, float] = {}
+        """When each wait with a timeout ends, by its lock. A frame shows only the duration."""
 
     def add(self, branch: Branch) -> None:
         self._known.update(it for it in (branch, own_branch.get()) if isinstance(it, threading.Thread))
@@ -54,16 +58,26 @@ class Threads:
             self._loop_turns = asyncio.run_coroutine_threadsafe(take_loop_turns(), own.get_loop())
             await _look_until(self._loop_turns.done, step)
 
-    def _are_idle(self) -> bool:
-        self._known -= {it for it in self._known.copy() if not it.is_alive()}
-        known = {it.ident for it in self._known.copy()}
-        in_steps = {it.branch.ident for it in self._open.copy() if isinstance(it.branch, threading.Thread)}
+    def first_deadline(self) -> float:
+        """When the first thread stops waiting because of a timeout, by `time.monotonic`. It is infinite without one."""
+        now = time.monotonic()
+        with thread_frames() as frames:
+            known = [frames.get(it.ident or 0) for it in self._outside_steps()]
+            waits = [it.f_locals for it in known if it and it.f_code is threading.Condition.wait.__code__]
+            timeouts = {it.get("waiter"): it["timeout"] for it in waits if it.get("timeout") is not None}
+            self._deadlines = {lock: self._deadlines.get(lock, now + timeout) for lock, timeout in timeouts.items()}
+            return min(self._deadlines.values(), default=math.inf)
 
+    def _outside_steps(self) -> set[threading.Thread]:
+        self._known -= {it for it in self._known.copy() if not it.is_alive()}
+        return self._known - {it.branch for it in self._open.copy()}
+
+    def _are_idle(self) -> bool:
+        known = {it.ident for it in self._outside_steps()}
         # All threads are read at the same moment, so none can wake another in between.
         with thread_frames() as frames:
             del frames[threading.get_ident()]
-            others = ((ident, it) for ident, it in frames.items() if ident not in in_steps)
-            watched = [it for ident, it in others if ident in known or _is_racing(it)]
+            watched = [it for ident, it in frames.items() if ident in known or _is_racing(it)]
             return not [it for it in watched if not self._is_waiting(it, frames)]
 
     def _is_waiting(self, frame: FrameType, frames: Mapping[int, FrameType]) -> bool:

@@ -16,10 +16,15 @@ async def seconds_to_timeout(task: "asyncio.Task[Any]") -> float:
 
     Call it in another task, because a running one does not show what it awaits.
     """
+    return first_deadline(task) - task.get_loop().time()
+
+
+def first_deadline(task: "asyncio.Task[Any]") -> float:
+    """When that is, on the clock of the event loop. In the task itself, it finds only the timers of other tasks."""
     deadlines = [
         when for it, group in waiting_chain(task) if isinstance(it, asyncio.Task) for when in _deadlines(it, group)
     ]
-    return min(deadlines, default=float("inf")) - task.get_loop().time()
+    return min(deadlines, default=float("inf"))
 
 
 def _deadlines(task: "asyncio.Task[Any]", group: asyncio.TaskGroup | None) -> list[float]:
