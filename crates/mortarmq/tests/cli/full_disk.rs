@@ -393,10 +393,11 @@ fn rule_8_a_delete_frees_space_after_dead_letters_have_used_the_reserve() {
     });
     assert!(metric(&broker, "mortarmq_disk_reserve_bytes") <= 6 << 20, "the segments' share is used up");
 
-    let topics = || std::fs::read_dir(disk.path().join("topics")).expect("listed").count();
-    let before = topics();
+    // The directory of the dead letters may appear only once there is space, so a count of directories need not fall.
+    let topics = std::fs::read_dir(disk.path().join("topics")).expect("listed");
+    let before: Vec<_> = topics.map(|entry| entry.expect("listed").path()).collect();
     broker.rows(&["topics", "delete", "old"]);
-    wait_for(LONG, || (topics() < before).then_some(()));
+    wait_for(LONG, || before.iter().any(|path| !path.exists()).then_some(()));
     let next = load.runtime.block_on(async { tokio::time::timeout(LONG, consumer.next()).await });
     next.expect("deliveries resume").expect("it runs").expect("a delivery");
 }
