@@ -256,3 +256,20 @@ def test_partial_model_that_would_arrive_complete_is_refused(app):
 
     with pytest.raises(TypeError, match="would arrive with other fields set"):
         move.enqueue(Address(city="Bonn"))
+
+
+DEFERRED = """
+from mortarmq.tasks import App, provide
+
+def database(job: OnlyForTheTypeChecker):
+    yield "db"
+
+@App().task
+def count(user: str, db: OnlyForTheTypeChecker = provide(database)) -> DefinedLater:
+    return len(user)
+"""
+
+
+@pytest.mark.skipif(sys.version_info < (3, 14), reason="annotations are deferred since Python 3.14")
+def test_deferred_annotations_are_not_evaluated_at_the_import():
+    subprocess.run([sys.executable, "-c", DEFERRED], check=True)

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any, Concatenate, NamedTuple, ParamSpec, Proto
 from uuid import UUID
 
 from .._consumer.handler import DECLARE_TASK, MAY_SKIP, SetupError, check_callable
+from .._signatures import signature_of
 from ..errors import Reject
 from ..message import Delivery, handled
 from . import key_text
@@ -89,7 +90,7 @@ class IdempotentFunction:
         self._key = key
         self._scope = scope
         self._task: Definition | None = None
-        self._signature = _signature_of(function)
+        self._signature = _declared_signature(function)
         others = [it for it in self._signature.parameters.values() if it.name != "db"]
         self._signature_without_db = self._signature.replace(parameters=others)
         self._has_db = "db" in self._signature.parameters
@@ -170,9 +171,9 @@ def check_key(key: object) -> None:
         raise TypeError(f"key must be a function of the message or of the task's arguments, not {type(key).__name__}")
 
 
-def _signature_of(function: Callable[..., Any]) -> inspect.Signature:
+def _declared_signature(function: Callable[..., Any]) -> inspect.Signature:
     """Is empty if the function does not declare one."""
     try:
-        return inspect.signature(function)
+        return signature_of(function)
     except (TypeError, ValueError):
         return inspect.Signature()

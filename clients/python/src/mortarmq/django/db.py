@@ -25,6 +25,7 @@ from .._database.table import (
     STORE_OUTCOME,
     add_columns_in_sqlite,
 )
+from .._signatures import signature_of
 from ..tasks import current_job
 from ..tasks._definition import Definition
 from ._digest import digest_of
@@ -54,7 +55,7 @@ def idempotent(
     def decorate(function: Callable[P, R]) -> Callable[P, R | None]:
         if inspect.iscoroutinefunction(function):
             raise TypeError("idempotent needs a plain function, because Django has no asynchronous transactions")
-        signature = inspect.signature(function)
+        signature = signature_of(function)
         if scope is None:
             raise TypeError(scope_problem(f"{function.__module__}.{function.__qualname__}"))
         outcomes = _Outcomes(function)

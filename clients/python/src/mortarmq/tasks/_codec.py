@@ -10,6 +10,7 @@ from types import NoneType, SimpleNamespace, UnionType
 from typing import Any, NamedTuple, NoReturn
 
 from .._consumer.handler import MAY_SKIP
+from .._signatures import annotations_of, signature_of
 from ..message import Publish
 from ._key import canonical, with_sorted_sets
 from ._plain import Convert, plain_converter
@@ -27,7 +28,7 @@ class Codec:
         """The parameters that are `provided` by middleware are no arguments."""
         self._name = name
         self._provided = provided
-        self._signature = inspect.signature(function)
+        self._signature = signature_of(function)
         try:
             hints = _type_hints(function, provided)
         except NameError as error:
@@ -128,7 +129,7 @@ def result_converter(function: Callable[..., object], subject: str) -> Converter
     annotation: Any = Any
     with suppress(NameError, KeyError, TypeError):
         target = function.func if isinstance(function, functools.partial) else function
-        returns = {"return": inspect.get_annotations(target)["return"]}
+        returns = {"return": annotations_of(target)["return"]}
         holder = SimpleNamespace(__annotations__=returns, __wrapped__=target)
         annotation = _stored_type(typing.get_type_hints(holder, include_extras=True)["return"])
 
@@ -150,7 +151,7 @@ def _type_hints(function: Callable[..., object], provided: Collection[str]) -> d
     if not provided:
         return typing.get_type_hints(function, include_extras=True)
 
-    annotations = {name: it for name, it in inspect.get_annotations(function).items() if name not in provided}
+    annotations = {name: it for name, it in annotations_of(function).items() if name not in provided}
     return typing.get_type_hints(
         SimpleNamespace(__annotations__=annotations, __wrapped__=function), include_extras=True
     )

@@ -1,12 +1,12 @@
 """Describes an app to the broker, which then applies its settings and schedules. There is no I/O here."""
 
-import inspect
 import sys
 from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Any
 
 from .._operations.schedules import encode_schedule
+from .._signatures import signature_of
 from ..message import Outgoing
 from ._definition import Definition
 from ._registry import Registry
@@ -80,5 +80,5 @@ def _source(function: Callable[..., object]) -> str:
     """Lets the broker warn if two apps without a name declare one topic."""
     module = _module_name(getattr(function, "__module__", None) or "")
     name = getattr(function, "__qualname__", type(function).__qualname__)
-    text = f"{module}.{name}({', '.join(inspect.signature(function).parameters)})"
+    text = f"{module}.{name}({', '.join(signature_of(function).parameters)})"
     return text.encode(errors="replace")[:_SOURCE_BYTES_MAX].decode(errors="ignore")

@@ -9,6 +9,7 @@ from zoneinfo import ZoneInfo
 
 from .._consumer.handler import DECLARE_TASK
 from .._durations import Duration, milliseconds, seconds
+from .._signatures import signature_of
 from ..message import TOPIC_NAME
 from ._codec import Codec
 from ._key import derive_key, with_sorted_sets
@@ -113,7 +114,7 @@ class Definition:
         if not self.provided:
             return
 
-        passed = inspect.signature(self.function).bind_partial(*args, **kwargs).arguments
+        passed = signature_of(self.function).bind_partial(*args, **kwargs).arguments
         if missing := self.provided.keys() - passed.keys():
             raise TypeError(f"{self.name}: a direct call runs no middleware, so it must pass {min(missing)}")
 
@@ -175,7 +176,7 @@ class Definition:
         if inspect.isgeneratorfunction(self.function) or inspect.isasyncgenfunction(self.function):
             raise TypeError(f"{self.name}: a task cannot be a generator")
 
-        signature = inspect.signature(self.function)
+        signature = signature_of(self.function)
         for parameter in signature.parameters.values():
             if parameter.kind in (parameter.POSITIONAL_ONLY, parameter.VAR_POSITIONAL):
                 raise TypeError(f"{self.name}: a job stores arguments by name, so {parameter} cannot be positional")

@@ -7,6 +7,7 @@ from dataclasses import FrozenInstanceError, dataclass
 from typing import TYPE_CHECKING, Any, TypeVar, cast
 
 from .._consumer.handler import check_callable
+from .._signatures import signature_of
 
 T = TypeVar("T")
 
@@ -116,7 +117,7 @@ class _Correction:
 
 def provided_parameters(function: Callable[..., object]) -> dict[str, Middleware]:
     """The parameters whose default is from `provide`. Raises `TypeError` for one that the function cannot get."""
-    parameters = inspect.signature(function).parameters.values()
+    parameters = signature_of(function).parameters.values()
     provided = {it.name: it.default for it in parameters if isinstance(it.default, Middleware)}
 
     for middleware in provided.values():
