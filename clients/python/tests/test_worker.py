@@ -497,6 +497,9 @@ def test_a_bad_option_is_named(option):
         ([Publish("next", [1])], "output would be lost"),
         (Outgoing(1), "output would be lost"),
         (map(print, [1]), "instead of doing its work"),
+        (Future(), "pending future"),
+        ([Future()], "pending future"),
+        ({Future(): "page"}, "pending future"),
     ],
 )
 def test_p4_mistaken_result_acks_nothing(client, topic, drain, result, mistake):
@@ -513,10 +516,9 @@ def test_p4_returned_exception_fails_its_attempt(client, topic, drain):
     assert attempts == [1, 2]
 
 
-@pytest.mark.parametrize("result", [counters, Future(), [Future()]])
-def test_suspicious_result_warns_once(client, topic, drain, caplog, result):
+def test_suspicious_result_warns_once(client, topic, drain, caplog):
     client.publish_batch(topic, [1, 2])
-    drain(topic, lambda _: result)
+    drain(topic, lambda _: counters)
     assert counters(client, topic) == {"delivered": 2}
     assert caplog.text.count("counts as success") == 1
 

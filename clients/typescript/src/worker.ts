@@ -59,6 +59,9 @@ export class Worker {
     const { duplicates = 0, logger = console } = options;
     const handlerTimeoutMs = options.handlerTimeoutMs ?? undefined;
     if (typeof handler !== "function") throw new TypeError("the handler must be a function");
+    if (handler.length > 1) {
+      throw new TypeError("the handler gets no callback, and its return is the ack; write async (message) => { ... }");
+    }
     for (const [isValid, rule] of [
       [isIntegerIn(concurrency, 1), "concurrency must be an integer of at least 1"],
       [isIntegerIn(prefetch, 0), "prefetch must be an integer of at least 0"],
@@ -72,11 +75,6 @@ export class Worker {
 
     // The name stays as given, because it is part of the scope of recorded `idempotent` keys.
     if (group === "") logger.warn(`mortarmq ${topic}: the group is empty, so the worker consumes from \`default\``);
-    if (handler.length > 1) {
-      logger.warn(
-        `mortarmq ${topic}/${group}: the handler gets only a message, and no callback; its return is the ack`,
-      );
-    }
 
     this.#client = client;
     this.#options = { topic, group, concurrency, prefetch, leaseMs, graceMs, handlerTimeoutMs, logger };

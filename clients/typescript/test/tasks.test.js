@@ -178,6 +178,7 @@ test("no option is ignored", async () => {
     assert.throws(() => app.task("other", options, fail), message);
   }
   assert.throws(() => app.task("other", fail, { timeoutMs: 1 }), /then its function/);
+  assert.throws(() => app.task("other", (_input, _job, done) => done()), /no callback/);
   assert.throws(() => app.task(task.name, fail), /already has/);
   await assert.rejects(app.run({ tasks: ["typo"] }), /unknown task "typo"/);
   await assert.rejects(app.run({ prefetch: 1 }), /unknown name "prefetch"/);

@@ -425,6 +425,7 @@ test("P4: a mistaken result acks nothing", async (t) => {
   for (const [result, mistake] of [
     [new Retry("later", { delayMs: 1 }), /instead of throwing/],
     [[new Publish(topic, batchOf(1))], /output would be lost/],
+    [[sleep(1)], /Promise.all/],
   ]) {
     await assert.rejects(
       drain(t, topic, () => result),
@@ -441,13 +442,12 @@ test("P4: a returned error fails its attempt", async (t) => {
   assert.deepEqual(attempts, [1, 2]);
 });
 
-test("a handler with a callback gets a warning", async (t) => {
-  const { log } = start(t, await newTopic(), (_message, done) => done());
-  assert.match(log[0], /no callback/);
+test("a handler with a callback is refused", (t) => {
+  assert.throws(() => start(t, "topic", (_message, done) => done()), /no callback/);
 });
 
 test("a suspicious result or an empty group warns once", async (t) => {
-  for (const [result, group] of [[() => {}], [[sleep(1)]], [undefined, ""]]) {
+  for (const [result, group] of [[() => {}], [undefined, ""]]) {
     const topic = await newTopic();
     await client.publishBatch(topic, batchOf(2));
 

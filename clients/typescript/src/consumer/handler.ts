@@ -44,6 +44,7 @@ export function findMistake(result: unknown): TypeError | undefined {
 
   for (const item of Array.isArray(result) ? result : []) {
     if (item instanceof Publish) return new TypeError("the handler's output would be lost; return one Publish");
+    if (types.isPromise(item)) return new TypeError("the handler returned promises; return Promise.all(promises)");
   }
   return undefined;
 }
@@ -52,18 +53,11 @@ export function findMistake(result: unknown): TypeError | undefined {
 export function suspiciousResultCheck(warn: (text: string) => void): (result: unknown) => void {
   let hasWarned = false;
   return (result) => {
-    const kind = suspiciousKind(result);
-    if (!kind || hasWarned) return;
+    if (typeof result !== "function" || hasWarned) return;
 
     hasWarned = true;
-    warn(`the handler returned ${kind}, which counts as success`);
+    warn("the handler returned a function, which counts as success");
   };
-}
-
-function suspiciousKind(result: unknown): string | undefined {
-  if (typeof result === "function") return "a function";
-  if (Array.isArray(result) && result.some(types.isPromise)) return "promises without Promise.all";
-  return undefined;
 }
 
 /** Makes the worker release the message. The error keeps its type, for callers that catch it. */

@@ -99,6 +99,9 @@ export class App<Provided = object> {
     if (typeof name !== "string" || name === "" || typeof handler !== "function" || surplus !== undefined) {
       throw new TypeError("expected a task's name, its options if it has any, and then its function");
     }
+    if (handler.length > 2) {
+      throw new TypeError(`${name} gets no callback, and ends when it returns; write async (input, job) => { ... }`);
+    }
     checkOptions(given as TaskOptions);
 
     const { schema, ...options } = given as TaskOptions & { schema?: StandardSchema };

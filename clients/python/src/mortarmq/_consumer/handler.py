@@ -5,11 +5,12 @@ import concurrent.futures
 import functools
 import inspect
 import time
-from collections.abc import Sequence
+from collections.abc import Iterable
 from contextvars import ContextVar
 from types import AsyncGeneratorType, CoroutineType, FunctionType, GeneratorType, MethodType
 
 from .._fork import ExitInChild
+from .._signatures import signature_of
 from ..errors import Postpone, Reject, Retry
 from ..message import Delivery, Outgoing, Publish, log
 from .leases import Lease
@@ -88,7 +89,7 @@ def check_callable(name: str, function: object, *parameters: str) -> None:
     has_own_signature = not hasattr(function, "__signature__") or hasattr(function, MAY_SKIP)
     if isinstance(function, _FUNCTIONS) and has_own_signature:
         try:
-            inspect.signature(function, follow_wrapped=False).bind(*parameters)
+            signature_of(function, follow_wrapped=False).bind(*parameters)
         except TypeError as error:
             raise TypeError(f"{rule}: {error}") from None
         except ValueError:
@@ -116,28 +117,23 @@ def find_mistake(result: object) -> TypeError | None:
             return TypeError("the handler's output would be lost; return one Publish(topic, messages)")
         if inspect.iscoroutine(item) and inspect.getcoroutinestate(item) == inspect.CORO_CREATED:
             return TypeError(f"the handler returned {item!r} instead of doing its work")
+        if isinstance(item, _FUTURES) and not item.done():
+            return TypeError("the handler returned a pending future; wait for its result, or return nothing")
     return None
 
 
 def warn_if_suspicious(message: Delivery, result: object) -> None:
     """Reports a result that is probably a mistake, but that a correct handler can return too."""
-    if result is None:
-        return
-
     if isinstance(result, _FUNCTIONS):
-        _warn_once(message.topic, message.group, "a function")
-    elif has_pending_future(result):
-        _warn_once(message.topic, message.group, "a pending future")
+        _warn_once(message.topic, message.group)
 
 
-def has_pending_future(result: object) -> bool:
-    return any(isinstance(item, _FUTURES) and not item.done() for item in _items(result))
-
-
-def _items(result: object) -> Sequence[object]:
-    return result if isinstance(result, list | tuple) else [result]
+def _items(result: object) -> Iterable[object]:
+    if isinstance(result, dict):
+        return [*result, *result.values()]
+    return result if isinstance(result, list | tuple | set) else [result]
 
 
 @functools.lru_cache(1024)
-def _warn_once(topic: str, group: str, kind: str) -> None:
-    log.warning("%s/%s: the handler returned %s, which counts as success", topic, group, kind)
+def _warn_once(topic: str, group: str) -> None:
+    log.warning("%s/%s: the handler returned a function, which counts as success", topic, group)

@@ -3,7 +3,7 @@
 import inspect
 from uuid import UUID
 
-from .._consumer.handler import check_not_postponed, find_mistake, has_pending_future, warn_if_suspicious
+from .._consumer.handler import check_not_postponed, find_mistake, warn_if_suspicious
 from ..message import Delivery, Publish
 
 
@@ -25,8 +25,4 @@ def check_finished(message: Delivery, result: object) -> None:
         if inspect.iscoroutine(result):
             result.close()
         raise mistake
-
-    # The key would commit without the future's writes.
-    if has_pending_future(result):
-        raise TypeError("the handler returned a pending future instead of doing its work")
     warn_if_suspicious(message, result)
