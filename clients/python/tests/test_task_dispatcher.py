@@ -139,6 +139,28 @@ def test_stuck_job_is_killed_after_its_neighbors(pool):
     assert pool.settled() == {"quick": "ack", "stuck": "nack", "slow": "release"}
 
 
+@pytest.mark.parametrize("seconds", [2.5, 5], ids=["at once", "late"])
+def test_neighbor_of_a_job_that_has_stopped_runs_to_its_end(pool, seconds):
+    pool.receive("timed", "slow")
+    pool.receive("plain", "long")
+    runner = pool.attempts["slow"].runner
+    pool.advance(seconds)
+    pool.dispatcher.handle(runner, ("interrupting",), pool.now)
+    pool.report("finished", "slow", STOPPED)
+
+    pool.advance(2 * GRACE)
+    assert (runner.is_retired, pool.dispatcher.must_kill(runner, pool.now)) == (True, False)
+
+
+def test_failure_during_a_stop_costs_no_attempt(pool):
+    pool.receive("plain", "failed", "delayed", "rejected")
+    pool.dispatcher.stop(pool.now)
+    pool.report("finished", "failed", Settlement("nack", "error"))
+    pool.report("finished", "delayed", Settlement("nack", "Retry", 60_000))
+    pool.report("finished", "rejected", Settlement("dead", "Reject"))
+    assert pool.settled() == {"failed": "release", "delayed": "postpone", "rejected": "dead"}
+
+
 def test_timeout_in_a_blocked_process_charges_no_neighbor(pool):
     pool.receive("timed", "a", "b")
     pool.advance(2.5, is_blocked=True)

@@ -1,6 +1,7 @@
 """A child of the supervisor. It imports the app and runs jobs, but asks the broker for none."""
 
 import importlib
+import io
 import json
 import os
 import select
@@ -8,9 +9,11 @@ import signal
 import socket
 import ssl
 import sys
+import threading
 import time
 import traceback
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
 from types import FunctionType
 from typing import Any, NoReturn
 
@@ -22,6 +25,8 @@ from ..tasks import App, TaskWorker, _django
 from ..tasks._declaration import Declaration, declaration_of
 from ..tasks._definition import Definition
 from ..tasks._failure import summarize
+from ..tasks._runner.execution import current_programs
+from ..tasks._runner.programs import track_programs
 from ..tasks._runner.runner import Runner
 from ..tasks._waiting import Wait
 from ..tasks._worker.protocol import TaskInfo
@@ -45,6 +50,10 @@ def run_child(arguments: Arguments, encoded_orders: str) -> int:
     for descriptor in orders["sockets"]:
         os.set_inheritable(descriptor, False)
 
+    # A kill would lose what a job has printed into a buffer.
+    if isinstance(sys.stdout, io.TextIOWrapper):
+        sys.stdout.reconfigure(line_buffering=True)
+    track_programs(current_programs)
     _ignore_stop_signals()
     try:
         with reset_in_children(_restore_stop_signals):
@@ -56,7 +65,7 @@ def run_child(arguments: Arguments, encoded_orders: str) -> int:
                 serve_relay(app.client, sockets)
             else:
                 tasks = create_worker(app, arguments, orders["tasks"] or arguments.task)._tasks
-                _serve(app, arguments.app.partition(":")[0], tasks, Channel(sockets[0]), orders)
+                _serve(app, arguments, tasks, Channel(sockets[0]), orders)
     except (UsageError, MortarMQError) as error:
         return print_error(error)
     finally:
@@ -71,7 +80,7 @@ def print_error(error: Exception) -> int:
     return 2 if isinstance(error, UsageError) else 1
 
 
-def _serve(app: App, module: str, tasks: Sequence[Definition], channel: Channel, orders: Orders) -> None:
+def _serve(app: App, arguments: Arguments, tasks: Sequence[Definition], channel: Channel, orders: Orders) -> None:
     def report(*messages: tuple[Any, ...]) -> None:
         try:
             channel.send(*messages)
@@ -83,7 +92,7 @@ def _serve(app: App, module: str, tasks: Sequence[Definition], channel: Channel,
 
     client = app.client
     configure_child_logging()
-    declaration = declaration_of(app._registry, tasks, entry=module)
+    declaration = declaration_of(app._registry, tasks, entry=arguments.app.partition(":")[0])
     runner = Runner(app._registry, tasks, report, fail)
     # A replacement makes no request, so that an outage cannot fail it.
     if orders["tasks"] is None:
@@ -103,14 +112,31 @@ def _serve(app: App, module: str, tasks: Sequence[Definition], channel: Channel,
     report(("hello", json.dumps(hello)))
     Wait.warns_outside_jobs = True
     telemetry = Telemetry(client, report)
+
+    def follow_commands() -> None:
+        with _exiting_on_error():
+            _follow_commands(runner, telemetry, channel)
+            telemetry.flush()
+            runner.end_threads()
+
+    if arguments.concurrency > 1:
+        follow_commands()
+    else:
+        # As in an ordinary program, the only job runs on the main thread, where the import and the hooks have run.
+        runner.is_lent_thread_idle = True
+        threading.Thread(target=follow_commands, name="mortarmq", daemon=True).start()
+        with _exiting_on_error():
+            runner.serve()
+    runner.close()
+
+
+@contextmanager
+def _exiting_on_error() -> Iterator[None]:
     try:
-        _follow_commands(runner, telemetry, channel)
+        yield
     except BaseException:
         traceback.print_exc()
         _exit_now()
-    telemetry.flush()
-    runner.end_threads()
-    runner.close()
 
 
 def _follow_commands(runner: Runner, telemetry: Telemetry, channel: Channel) -> None:

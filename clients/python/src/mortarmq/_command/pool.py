@@ -8,6 +8,7 @@ import math
 
 from ..message import log
 from ..tasks._worker.dispatcher import Dispatcher
+from ..tasks._worker.logs import is_fatal
 from ..tasks._worker.protocol import RELEASE, Settlement
 from ..tasks._worker.state import BLOCKED_LEASES_MAX, STOP_TIMEOUT, Attempt, RunnerState, list_ids
 from .arguments import Arguments
@@ -58,7 +59,7 @@ class Pool(Dispatcher):
     def must_kill(self, runner: RunnerState, now: float) -> bool:
         """Whether its deadline has passed, or it has only jobs that will not stop."""
         attempts = runner.attempts.values()
-        return bool(attempts) and (now >= runner.kill_at or all(attempt.is_stuck for attempt in attempts))
+        return bool(attempts) and (now >= runner.deadline or all(attempt.is_stuck for attempt in attempts))
 
     def remove(self, runner: RunnerState, crash: str | None) -> None:
         """Settles the jobs of a process that has ended. `crash` says how, unless the supervisor has killed it."""
@@ -70,7 +71,8 @@ class Pool(Dispatcher):
                 attempt.has_log_record = False
                 attempt.log_conclusion()
 
-        cause = crash or runner.exceeded_limit
+        # The signal that stops the worker may have ended this process too.
+        cause = (None if self.is_stopping else crash) or runner.exceeded_limit
         charges = {attempt: nack for attempt in started if (nack := _charge(attempt, runner, cause))}
         is_blocked = runner.is_blocked or runner.is_loop_blocked
         is_culprit_unknown = bool(cause) or (is_blocked and not charges)
@@ -92,7 +94,7 @@ class Pool(Dispatcher):
     def tick(self, now: float) -> None:
         super().tick(now)
         for runner in self.runners:
-            if (runner.is_blocked or runner.is_loop_blocked) and runner.kill_at == math.inf:
+            if (runner.is_blocked or runner.is_loop_blocked) and runner.deadline == math.inf:
                 self._check_block(runner, now)
         self._announce_orphans()
 
@@ -122,10 +124,19 @@ class Pool(Dispatcher):
         retired = sum(runner.is_retired for runner in self.runners)
         return 1 if retired >= _RETIRED_PER_PROCESS * self._arguments.processes else super()._waiting_max()
 
-    def _handle_interruption(self, runner: RunnerState, now: float) -> None:
+    def _record_end(self, attempt: Attempt, settlement: Settlement) -> None:
+        # The signal that stops the worker may have reached the job's programs too.
+        if self.is_stopping and settlement.action == "nack":
+            cause = (settlement.reason or "").partition("\n")[0]
+            attempt.log.warning("has failed while the worker stops, and loses no attempt: %s", cause)
+            keeps_delay = settlement.delay_ms and not is_fatal(attempt.message, settlement)
+            settlement = Settlement("postpone", delay_ms=settlement.delay_ms) if keeps_delay else RELEASE
+        super()._record_end(attempt, settlement)
+
+    def _handle_damage(self, runner: RunnerState, cause: str) -> None:
         if not runner.is_retired:
-            log.warning("worker %d is replaced, because interrupting a thread can leave a lock held", runner.pid)
-        self._retire_with_deadline(runner, now)
+            log.warning("worker %d is replaced, because %s", runner.pid, cause)
+        runner.is_retired = True
 
     def _queue_suspect(self, attempt: Attempt) -> None:
         if len(self._suspects) < self._slots:
@@ -144,11 +155,15 @@ class Pool(Dispatcher):
 
     def _handle_stuck(self, attempt: Attempt, runner: RunnerState, now: float) -> None:
         attempt.log.warning("has not stopped, so the worker %d is killed when its other jobs have ended", runner.pid)
-        self._retire_with_deadline(runner, now)
+        runner.is_retired = True
+        attempt.kill_at = self._deadline(now)
 
     def _retire_with_deadline(self, runner: RunnerState, now: float) -> None:
         runner.is_retired = True
-        runner.kill_at = min(runner.kill_at, now + self.grace, self.grace_ends_at + STOP_TIMEOUT)
+        runner.kill_at = min(runner.kill_at, self._deadline(now))
+
+    def _deadline(self, now: float) -> float:
+        return min(now + self.grace, self.grace_ends_at + STOP_TIMEOUT)
 
 
 def _blocked_for(runner: RunnerState, now: float) -> float:

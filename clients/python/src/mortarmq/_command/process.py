@@ -91,7 +91,7 @@ def start_process(
 
 
 def kill_group(process: subprocess.Popen[bytes]) -> None:
-    """Kills a child with the programs that its jobs have started, which would otherwise run beside their retries."""
+    """Kills a child with most of its programs. Unlike `end_session`, it does not wait."""
     with suppress(OSError):
         os.killpg(process.pid, signal.SIGKILL)
 

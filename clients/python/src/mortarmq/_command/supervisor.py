@@ -15,6 +15,7 @@ from typing import Any
 
 from .._consumer.signals import STOP_SIGNALS
 from .._fork import PerProcess
+from .._sessions import end_session
 from ..client import Client
 from ..errors import MortarMQError
 from ..message import log
@@ -35,7 +36,8 @@ from .logs import ForwardingHandler
 from .pool import Pool
 from .process import Child, describe_end, kill_group, start_process
 from .restarts import FAILURES_MAX, Restarts
-from .system import resident_bytes
+from .system import reap_orphans, resident_bytes
+from .watchdog import Watchdog
 
 _EXIT_TIME_MIN = 1.0
 """The time for a child's normal exit, even if the grace period is over."""
@@ -59,6 +61,7 @@ class Supervisor:
 
     def __init__(self, arguments: Arguments) -> None:
         self._arguments = arguments
+        self._watchdog = Watchdog()
         self._monitor = Monitor()
         self._pool = Pool(arguments)
         self._lanes: Lanes | None = None
@@ -87,6 +90,7 @@ class Supervisor:
 
         with self._resources:
             self._resources.callback(self._log_handler.write_backlog)
+            self._resources.callback(self._watchdog.close)
             self._resources.callback(self._kill_all)
             self._serve_health()
             while not self._tick():
@@ -133,18 +137,19 @@ class Supervisor:
 
     def _tick(self) -> bool:
         """Returns whether the command has ended."""
+        statuses = self._collect_statuses()
         # The clock comes first: a job whose `started` is not read after this has not started in time.
         now = self._ticked_at = monotonic()
-        statuses = {child: child.process.poll() for child in self._children}
         with self._monitor:
+            # A job that the same signal has ended must find the pool stopping.
+            if self._is_signaled:
+                self._pool.stop(now)
             for child, status in statuses.items():
                 while self._inbox.read(child):
                     pass
                 if status is not None:
                     self._record_end(child, status, now)
 
-            if self._is_signaled:
-                self._pool.stop(now)
             if self._relay and (status := self._relay.poll()) is not None:
                 self._fail(f"the process that sends the requests with the app's SSL context {describe_end(status)}")
             self._log_stop()
@@ -161,6 +166,16 @@ class Supervisor:
             self._lanes.close()
         return is_done
 
+    def _collect_statuses(self) -> dict[Child, int | None]:
+        """A child has a status only when its programs have ended too, so that none runs beside a retry."""
+        statuses = {child: child.process.poll() for child in self._children}
+        for child, status in statuses.items():
+            if status is not None:
+                end_session(child.process.pid)
+                self._watchdog.remove(child.process.pid)
+        reap_orphans([it.pid for it in (self._relay, *(child.process for child in self._children)) if it])
+        return statuses
+
     def _is_done(self) -> bool:
         has_exiting_child = any(not child.runner.attempts for child in self._children)
         is_settled = not self._lanes or self._lanes.is_done(are_jobs_done=not self._pool.unfinished)
@@ -176,6 +191,7 @@ class Supervisor:
         for runner in due:
             try:
                 self._children.append(Child(runner, names or None))
+                self._watchdog.add(runner.pid)
             except OSError as error:
                 self._record_start_failure(f"cannot be started: {error}", now)
                 return
@@ -292,7 +308,6 @@ class Supervisor:
         runner = child.runner
         self._children.remove(child)
         child.channel.close()
-        kill_group(child.process)
         self._log_handler.take_back(child.unlogged)
 
         if runner.send is None and not child.is_ending and not self._pool.is_stopping:
@@ -357,7 +372,7 @@ class Supervisor:
         # The process of a suspect is the most likely to crash.
         for child in sorted(self._children, key=lambda it: it.runner.is_isolated):
             is_responsive = monotonic() - child.runner.heard_at < _HEARD_RECENTLY
-            if child.is_serving and is_responsive and child.runner.kill_at == math.inf:
+            if child.is_serving and is_responsive and child.runner.deadline == math.inf:
                 return child
         return None
 

@@ -4,6 +4,7 @@ import os
 import signal
 import subprocess
 import sys
+from collections.abc import Collection
 from contextlib import suppress
 from pathlib import Path
 
@@ -11,7 +12,7 @@ _PR_SET_PDEATHSIG = 1
 
 
 def end_with_parent(parent: int) -> None:
-    """Has the kernel kill this process when its parent ends. Elsewhere, it ends when it sees its channel close."""
+    """Has the kernel kill this process when its parent ends, even if the watchdog was killed too."""
     if sys.platform == "linux":
         with suppress(ImportError, OSError, AttributeError):
             import ctypes
@@ -20,6 +21,16 @@ def end_with_parent(parent: int) -> None:
 
     if os.getppid() != parent:
         os._exit(1)
+
+
+def reap_orphans(children: Collection[int]) -> None:
+    """The first process of a container inherits every orphan. The statuses of its own children are left to `Popen`."""
+    if sys.platform == "linux" and os.getpid() == 1:
+        with suppress(ChildProcessError):
+            while (ended := os.waitid(os.P_ALL, 0, os.WEXITED | os.WNOHANG | os.WNOWAIT)) is not None:
+                if ended.si_pid in children:
+                    return
+                os.waitpid(ended.si_pid, 0)
 
 
 def resident_bytes(pid: int) -> int:

@@ -102,7 +102,7 @@ def _create_worker(registry: Registry, loop: EventLoop | None, *, raise_errors: 
     declaration = declaration_of(registry, tasks, sets_schedules=False)
     worker = LocalWorker(registry, tasks, _Dispatcher(registry), declaration, loop)
     worker.runner.outcomes.stops_at_failure = raise_errors
-    worker.runner.is_lent_thread_idle = True
+    worker.runner.is_lent_thread_idle = worker.runner.is_draining = True
     worker.runner.inherit_context()
     return worker
 

@@ -19,13 +19,14 @@ from ...message import Delivery, Publish, decode_delivery, handled
 from .._follow_ups import FollowUps
 from .._worker.logs import JobLog, is_fatal
 from .._worker.protocol import Report, Settlement, TaskInfo, restart_attempts
+from .programs import Programs
 
 if TYPE_CHECKING:
     from .._steps.attempt import AttemptSteps
     from ..middleware import RunningJob
 
 _INTERRUPT_DELAY = 0.5
-"""A function that checks `lease_lost` has this time to stop in its own way, before its thread gets an exception."""
+"""A function that checks `lease_lost` has this time to stop in its own way, before it is interrupted by force."""
 
 
 class JobInterrupted(BaseException):
@@ -117,6 +118,7 @@ class Execution:
         """Whether its settlement is known."""
         self.thread_calls: set[Future[Any]] = set()
         """Its unfinished calls in the event loop's executor, as with `asyncio.to_thread`."""
+        self.programs = Programs(number, report)
         self._report = report
         self._pid = os.getpid()
         self._has_returned = False
@@ -230,8 +232,8 @@ class Execution:
 
         if self.cancel:
             self.cancel()
-        elif not self.routine.info.is_async:
-            timer = threading.Timer(_INTERRUPT_DELAY, self._interrupt_thread)
+        if self.programs.are_started or not self.routine.info.is_async:
+            timer = threading.Timer(_INTERRUPT_DELAY, self._interrupt)
             timer.daemon = True
             timer.start()
         for future in self._awaited.copy():
@@ -292,6 +294,12 @@ class Execution:
         with self._stop_lock:
             self._has_returned = True
 
+    def _interrupt(self) -> None:
+        if not self.routine.info.is_async:
+            self._interrupt_thread()
+        # A thread that waits for a program continues only when that has ended.
+        self.programs.kill()
+
     def _interrupt_thread(self) -> None:
         """The exception arrives between two bytecodes, so a call that blocks in C ends first."""
         if self._has_returned:
@@ -311,6 +319,11 @@ class Execution:
 current_execution: ContextVar[Execution | None] = ContextVar("mortarmq_execution", default=None)
 logged_error: ContextVar[BaseException | None] = ContextVar("mortarmq_logged_error", default=None)
 """The error of this attempt, if a framework logs its traceback when it announces the death."""
+
+
+def current_programs() -> Programs | None:
+    execution = current_execution.get()
+    return execution.programs if execution and not execution.has_ended and execution._pid == os.getpid() else None
 
 
 def current_job() -> Delivery:

@@ -24,7 +24,10 @@ _THREAD_CHECK_INTERVAL = 0.02
 
 
 class Outcomes:
-    """`run` and `run_async` need a context of their own. They raise nothing that a job raises."""
+    """`run` and `run_async` need a context of their own. They raise nothing that a job raises.
+
+    An attempt that fails or is stopped has its settlement only when its programs have ended.
+    """
 
     def __init__(self, client: Client, closed: threading.Event, fail: Callable[[BaseException], None]) -> None:
         self.stops_at_failure = False
@@ -52,6 +55,7 @@ class Outcomes:
         else:
             return settlement
 
+        execution.programs.end()
         if settlement is RELEASE:
             execution.report_return()
             time.sleep(OUTAGE_PAUSE)
@@ -77,6 +81,12 @@ class Outcomes:
         while settlement is STOPPED and execution.thread_calls:
             with suppress(asyncio.CancelledError):
                 await asyncio.sleep(_THREAD_CHECK_INTERVAL)
+
+        if execution.programs.are_started:
+            ending = self._commit_threads.submit(execution.programs.end)
+            while not ending.done():
+                with suppress(asyncio.CancelledError):
+                    await asyncio.sleep(_THREAD_CHECK_INTERVAL)
 
         if settlement is RELEASE:
             execution.report_return()

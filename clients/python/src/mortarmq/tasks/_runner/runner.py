@@ -80,6 +80,8 @@ class Runner:
         self._lent: queue.SimpleQueue[Execution | tuple[int, Conclusion] | None] = queue.SimpleQueue()
         """The jobs and conclusions for the thread that has called `serve`."""
         self.is_lent_thread_idle = False
+        self.is_draining = False
+        """Whether the lent thread is that of a test. It then also gets the conclusions, and the user's Ctrl-C."""
         self._unreported: deque[Event] = deque()
         self._configuring: set[str] = set()
         registry.runners.add(self)
@@ -101,7 +103,7 @@ class Runner:
         if command[0] == "run":
             self._run(command[1], command[2])
         elif command[0] == "conclude":
-            if self.is_lent_thread_idle:
+            if self.is_draining and self.is_lent_thread_idle:
                 self._lent.put((command[1], Conclusion(*command[2])))
             else:
                 self._conclusions.start(command[1], Conclusion(*command[2]))
@@ -135,7 +137,8 @@ class Runner:
                 self._conclusions.run(*execution)
                 continue
 
-            settlement = copy_for_job(self._context).run(self.outcomes.run, execution, is_callers_thread=True)
+            context = copy_for_job(self._context)
+            settlement = context.run(self.outcomes.run, execution, is_callers_thread=self.is_draining)
             self.is_lent_thread_idle = True
             self._finish(execution, settlement)
             self._flush()

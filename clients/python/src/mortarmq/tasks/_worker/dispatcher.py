@@ -156,7 +156,9 @@ class Dispatcher(ABC):
             runner.loop_holder = None if event[2] is None else runner.attempts.get(event[2])
             self._check_progress(runner, now)
         elif event[0] == "interrupting":
-            self._handle_interruption(runner, now)
+            self._handle_damage(runner, "interrupting a thread can leave a lock held")
+        elif event[0] == "killed":
+            self._handle_damage(runner, "it has killed the programs of a job, which later jobs might use")
         elif event[0] == "started":
             for started in filter(None, map(runner.attempts.get, event[1])):
                 started.started_at = now
@@ -248,8 +250,8 @@ class Dispatcher(ABC):
         """Deals with a job that was told to stop, and has not."""
 
     @abstractmethod
-    def _handle_interruption(self, runner: RunnerState, now: float) -> None:
-        """Deals with a runner in which an exception may have left a lock held."""
+    def _handle_damage(self, runner: RunnerState, cause: str) -> None:
+        """Deals with a runner whose state may be unfit for further jobs."""
 
     def _waiting_max(self) -> int:
         """With this many waiting jobs, a task is not asked for more."""

@@ -88,7 +88,7 @@ class LocalDispatcher(Dispatcher):
             "only `python -m mortarmq worker` can end such a job"
         )
 
-    def _handle_interruption(self, runner: RunnerState, now: float) -> None:
+    def _handle_damage(self, runner: RunnerState, cause: str) -> None:
         """This process cannot be replaced."""
 
 

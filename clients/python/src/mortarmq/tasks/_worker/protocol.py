@@ -107,6 +107,8 @@ Event = (
     | tuple[Literal["concluded"], int]
     # A thread is about to get an exception, which can leave any lock of the process held.
     | tuple[Literal["interrupting"]]
+    # The programs of an attempt were killed, and the app may have kept one of them for later jobs.
+    | tuple[Literal["killed"]]
     # For how long the event loop has been blocked, and by which attempt if that is known.
     | tuple[Literal["heartbeat"], float, int | None]
 )

@@ -54,6 +54,8 @@ class Attempt:
     stop_cause: StopCause | None = None
     stop_by: float = math.inf
     is_stuck: bool = False
+    kill_at: float = math.inf
+    """When its process is killed, if it is still stuck then."""
     settlement: Settlement | None = None
     may_be_settled: bool = False
     """Whether a request with its settlement has failed, which the broker may have stored all the same."""
@@ -143,12 +145,18 @@ class RunnerState:
     is_retired: bool = False
     """Whether it gets no more jobs, and ends when its jobs have."""
     kill_at: float = math.inf
+    """When its process is killed, whatever it still runs."""
     exceeded_limit: str | None = None
     """Describes the memory limit, once the process is above it."""
 
     @property
     def is_loop_blocked(self) -> bool:
         return self.loop_blocked_for >= BLOCKED_AFTER
+
+    @property
+    def deadline(self) -> float:
+        """When its process is killed, unless its stuck jobs stop."""
+        return min([self.kill_at, *(attempt.kill_at for attempt in self.attempts.values())])
 
     def capacity(self) -> int:
         """How many jobs it can start now."""
