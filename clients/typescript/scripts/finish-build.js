@@ -36,6 +36,9 @@ const source = JSON.stringify(bundle("dist/cjs/standby/thread.js"));
 write("dist/standby/source.js", `export const THREAD_SOURCE = ${source};\n`);
 write("dist/cjs/standby/source.js", `exports.THREAD_SOURCE = ${source};\n`);
 
+const watchdog = JSON.stringify(bundle("dist/cjs/command/watchdog.js"));
+write("dist/command/watchdog-source.js", `export const WATCHDOG_SOURCE = ${watchdog};\n`);
+
 write("dist/own-file.js", "export const OWN_FILE = import.meta.url;\n");
 write("dist/cjs/own-file.js", 'exports.OWN_FILE = typeof __filename === "string" ? __filename : undefined;\n');
 

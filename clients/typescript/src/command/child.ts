@@ -8,7 +8,7 @@ import { Worker as Thread } from "node:worker_threads";
 import { nodesOf } from "../client/index.js";
 import { CANCELLATION_MS } from "../consumer/index.js";
 import { Log, writeRecord, type LogRecord } from "../dispatcher/log.js";
-import type { Report } from "../dispatcher/protocol.js";
+import { monotonicMs, type Report } from "../dispatcher/protocol.js";
 import { HEARTBEAT_MS } from "../dispatcher/slots.js";
 import { exchange, transportInUse } from "../http.js";
 import { originOf, type SystemError } from "../request.js";
@@ -19,15 +19,18 @@ import type { Arguments } from "./arguments.js";
 import { receive, Sender } from "./channel.js";
 import { checkAddress } from "./dev/address.js";
 import { loadApp } from "./load.js";
+import { trackPrograms } from "./programs.js";
 import { INPUT_FD, OUTPUT_FD, PARENT } from "./protocol.js";
 import type { Assignment, ChildMessage, Parent, ParentMessage, Role, Settings, SupervisedOptions } from "./protocol.js";
+import { endPrograms } from "./sessions.js";
+import type { HeldSignals } from "./signals.js";
 import { CAN_READ_MEMORY, killGroup } from "./system.js";
+import { WATCHDOG_SOURCE } from "./watchdog-source.js";
 
 /** The parent must get these even if the process blocks or crashes next. */
 const URGENT_REPORTS: Report["type"][] = ["started", "stepping", "advanced", "answered", "concluded"];
 
-/** @param signals Has the signals that this process has got itself. */
-export async function runChild(args: Arguments, assignment: Assignment, signals: Set<string>): Promise<void> {
+export async function runChild(args: Arguments, assignment: Assignment, signals: HeldSignals): Promise<void> {
   startWatchdog(assignment.parentPid);
   const link = new ParentLink(assignment.role, args.file, signals);
 
@@ -36,12 +39,14 @@ export async function runChild(args: Arguments, assignment: Assignment, signals:
   const { concurrency, tasks, graceMs } = args;
   const options: SupervisedOptions = { concurrency, tasks, graceMs, [PARENT]: link };
   await app.run(options);
+  link.unref();
+  await signals.release();
 }
 
 class ParentLink implements Parent {
   readonly role: Role;
   readonly file: string;
-  readonly #signals: Set<string>;
+  readonly #signals: HeldSignals;
   readonly #input = new Socket({ fd: INPUT_FD, readable: true, writable: false });
   readonly #sender = new Sender<ChildMessage>(writeLine);
   /** As it was before the app was imported. */
@@ -51,7 +56,7 @@ class ParentLink implements Parent {
   /** Until there is a runner, nothing needs finishing. */
   #exit: () => void = () => process.exit(0);
 
-  constructor(role: Role, file: string, signals: Set<string>) {
+  constructor(role: Role, file: string, signals: HeldSignals) {
     this.role = role;
     this.file = file;
     this.#signals = signals;
@@ -61,6 +66,13 @@ class ParentLink implements Parent {
     });
     this.#input.on("error", () => undefined).on("close", () => void this.#endAsOrphan());
     // An import that waits for nothing must end the process, as it does without a parent.
+    this.#input.unref();
+    // This precedes the import, because the app may keep the functions that it replaces.
+    trackPrograms(() => this.#runner?.current, this.#sender.sendNow.bind(this.#sender, { type: "killed" }));
+  }
+
+  /** Lets the event loop run empty. */
+  unref(): void {
     this.#input.unref();
   }
 
@@ -83,20 +95,21 @@ class ParentLink implements Parent {
     // The first heartbeat can have the memory of the fresh process, which the parent checks at the hello.
     this.#sendHeartbeat();
     this.#sender.sendNow({ type: "hello", ...settings, hasOwnTransport });
-    setInterval(this.#sendHeartbeat, HEARTBEAT_MS);
+    setInterval(this.#sendHeartbeat, HEARTBEAT_MS).unref();
     return new Promise((resolve) => (this.#exit = resolve));
   }
 
   readonly #sendHeartbeat = (): void => {
-    this.#sender.send({ type: "heartbeat", residentBytes: CAN_READ_MEMORY ? undefined : process.memoryUsage.rss() });
+    const residentBytes = CAN_READ_MEMORY ? undefined : process.memoryUsage.rss();
+    this.#sender.send({ type: "heartbeat", sentAt: monotonicMs(), residentBytes });
   };
 
   #handle(message: ParentMessage): void {
     if (message.type === "exit") this.#exit();
     else if (message.type === "request") void this.#relay(message);
     else if (message.type === "log") this.#write(message.record);
-    else if (message.type !== "signal") this.#runner?.handle(message);
-    else if (!this.#signals.has(message.name)) process.emit(message.name, message.name);
+    else if (message.type === "signal") this.#signals.add(message.name);
+    else this.#runner?.handle(message);
   }
 
   #write(record: LogRecord): void {
@@ -140,6 +153,7 @@ class ParentLink implements Parent {
     runner?.close();
     const deadline = performance.now() + CANCELLATION_MS;
     while (runner && !runner.isIdle && performance.now() < deadline) await sleep(10);
+    await endPrograms(process.pid);
 
     (this.#log ?? console).info(`${stoppedLine(process.pid)}, because its parent is gone`);
     // This listener comes after those of the app.
@@ -161,6 +175,6 @@ function writeLine(line: string): void {
 
 function startWatchdog(parentPid: number): void {
   // The application's flags and preloaded modules are not meant for this thread.
-  const options = { execArgv: [], env: {}, workerData: parentPid };
-  new Thread(new URL("./watchdog.js", import.meta.url), options).on("error", console.error).unref();
+  const options = { eval: true, execArgv: [], env: {}, workerData: parentPid };
+  new Thread(WATCHDOG_SOURCE, options).on("error", console.error).unref();
 }

@@ -4,7 +4,7 @@
 import { MortarMQError } from "../errors.js";
 import { parseArguments, USAGE, UsageError, WorkerError } from "./arguments.js";
 import { ASSIGNMENT_VARIABLE, DEV_VARIABLE, type Assignment } from "./protocol.js";
-import { endWithReloader, ignoreSignals, stopSignal } from "./signals.js";
+import { endWithReloader, HeldSignals, stopSignal } from "./signals.js";
 
 /** The imports come after the signal handlers, because a process with the id 1 loses a signal that has none. */
 async function main(): Promise<number> {
@@ -33,7 +33,7 @@ async function main(): Promise<number> {
     return new Supervisor(args, stopping).run();
   }
 
-  const signals = ignoreSignals();
+  const signals = new HeldSignals();
   const { runChild } = await import("./child.js");
   await runChild(args, JSON.parse(assignment) as Assignment, signals);
   return 0;

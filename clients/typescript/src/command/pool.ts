@@ -4,7 +4,8 @@ import { CANCELLATION_MS } from "../consumer/index.js";
 import type { Job, Jobs } from "../dispatcher/jobs.js";
 import type { Log } from "../dispatcher/log.js";
 import { WAITING_MAX, type Pool } from "../dispatcher/pool.js";
-import { monotonicMs, RELEASE, START_WAIT_MS, subjectOf, type Settlement } from "../dispatcher/protocol.js";
+import { monotonicMs, RELEASE, START_WAIT_MS, subjectOf } from "../dispatcher/protocol.js";
+import type { Report, Settlement } from "../dispatcher/protocol.js";
 import { describeInterruption, Slots } from "../dispatcher/slots.js";
 import { WorkerError } from "./arguments.js";
 import { blame } from "./blame.js";
@@ -43,6 +44,8 @@ class Process extends Slots {
   readonly startBy = new Map<Job, number>();
   /** When it is killed, whatever it still runs. */
   killAt = Infinity;
+  /** When it is killed for each job that does not stop. */
+  readonly stuck = new Map<Job, number>();
   /** Completes the sentence "its process ...", if it is killed for its memory. */
   fault: string | undefined;
   isKilled = false;
@@ -52,6 +55,12 @@ class Process extends Slots {
     super(jobs, child.send.bind(child), log);
     this.child = child;
     this.suspect = suspect;
+  }
+
+  /** When it is killed, unless its stuck jobs stop. */
+  get deadline(): number {
+    const times = [...this.stuck].filter(([job]) => this.jobs.has(job.serial)).map(([, time]) => time);
+    return Math.min(this.killAt, ...times);
   }
 }
 
@@ -267,6 +276,14 @@ export class ProcessPool implements Pool {
       case "heartbeat":
         process.handleHeartbeat(now);
         break;
+      case "killed":
+        if (process.state !== "serving") break;
+        process.state = "retired";
+        this.#options.log.warn(`mortarmq-worker: process ${process.child.pid} ${KILLED_PROGRAMS}, and is replaced`);
+        break;
+      case "finished":
+        process.handleReport(this.#isStopping ? this.#excuse(process, message) : message, now);
+        break;
       case "exiting":
         process.lastWords = message;
         break;
@@ -276,6 +293,20 @@ export class ProcessPool implements Pool {
       default:
         process.handleReport(message, now);
     }
+  }
+
+  /** The signal that stops the worker may have reached the job's programs too, so a failure costs no attempt. */
+  #excuse(process: Process, report: Report & { type: "finished" }): Report {
+    const job = process.jobs.get(report.serial);
+    const { action, reason = "", delay_ms } = report.settlement;
+    if (!job || action !== "nack" || report.hasTimedOut) return report;
+
+    const [cause = ""] = reason.split("\n");
+    this.#options.log.warn(
+      `${job.subject} has failed while the worker stops, and loses no attempt: ${cause}`,
+      job.fields,
+    );
+    return { ...report, settlement: delay_ms ? { action: "postpone", delay_ms } : RELEASE };
   }
 
   #handleEnd(process: Process, ending: Ending): void {
@@ -300,7 +331,8 @@ export class ProcessPool implements Pool {
       if (process.starts === 0 && now - process.spawnedAt < RESTART_PAUSE_MS)
         this.#pausedUntil = now + RESTART_PAUSE_MS;
     }
-    const fault = isKilled ? process.fault : crash;
+    // The signal that stops the worker may have ended this process too.
+    const fault = isKilled || this.#isStopping ? process.fault : crash;
     blame(this.#jobs, process, { pid: child.pid, fault, culprit: lastWords?.serial }, log);
   }
 
@@ -339,7 +371,7 @@ export class ProcessPool implements Pool {
   #checkBlock(process: Process, now: number): void {
     const { concurrency, log } = this.#options;
     const blockedMs = process.blockedMs(now);
-    if (blockedMs === 0 || process.killAt < Infinity) return;
+    if (blockedMs === 0 || process.deadline < Infinity) return;
     const problem = `has been blocked for ${Math.floor(blockedMs / 1000)} s${listJobs(process)}`;
 
     if (blockedMs > sharedBlockMaxMs(process)) {
@@ -351,22 +383,24 @@ export class ProcessPool implements Pool {
     }
   }
 
-  /** Gives the other jobs of a process the grace period. */
+  /** Gives the jobs of a process the grace period. If one job is the reason, that limit ends when it stops. */
   #retire(process: Process, reason: string, now: number, job?: Job): void {
     process.state = "retired";
-    process.killAt = Math.min(process.killAt, now + this.#options.graceMs);
+    const killAt = now + this.#options.graceMs;
+    if (job) process.stuck.set(job, killAt);
+    else process.killAt = Math.min(process.killAt, killAt);
     this.#options.log.warn(`${reason}, so process ${process.child.pid} is replaced`, job?.fields);
   }
 
   #endIfDone(process: Process, now: number): void {
     if (process.state !== "retired") return;
-    const { jobs, deaths, killAt } = process;
+    const { jobs, deaths, deadline } = process;
     // Only this process has the errors of these jobs, but it does not wait out an outage for them.
     const awaitsBroker = [...deaths.values()].some((job) => job.isDead === undefined && !job.task.isUnavailable);
     if (jobs.size === 0 && awaitsBroker) return;
 
     if (jobs.size === 0) this.#exit(process, now);
-    else if (killAt < Infinity && (now >= killAt || [...jobs.values()].every((job) => job.isStuck)))
+    else if (deadline < Infinity && (now >= deadline || [...jobs.values()].every((job) => job.isStuck)))
       this.#kill(process);
   }
 
@@ -410,6 +444,7 @@ function listJobs({ started }: Process): string {
 
 /** For a suspect beyond those that may wait here. A release would bring it back at once. */
 const POSTPONE: Settlement = { action: "postpone", delay_ms: 1000 };
+const KILLED_PROGRAMS = "has killed the programs of a job, which later jobs might use";
 export const RESTART_PAUSE_MS = 1000;
 export const FAILURES_MAX = 5;
 const BLOCK_MAX_MS = 10_000;

@@ -52,7 +52,10 @@ export type ChildMessage =
   | Report
   | Hello
   | RelayedResponse
-  | { type: "heartbeat"; residentBytes?: number }
+  /** `sentAt` is by the child's `monotonicMs`. */
+  | { type: "heartbeat"; sentAt: number; residentBytes?: number }
+  /** The programs of an attempt were killed, and the app may have kept one of them for later jobs. */
+  | { type: "killed" }
   /** The process is exiting in the context of this attempt, which may have ended. */
   | { type: "exiting"; serial?: number; fields?: JobFields; problem?: string }
   /** Answers the oldest `log` without an answer. */
@@ -63,7 +66,7 @@ export type ChildMessage =
 export type ParentMessage =
   | Order
   | { type: "request"; id: number; url: string; request: HttpRequest; limitMs: number }
-  /** The parent has got this signal, for which the app may have a handler. */
+  /** The parent has got this signal, which the app's listeners get after the last job. */
   | { type: "signal"; name: NodeJS.Signals }
   | { type: "log"; record: LogRecord }
   | { type: "exit" };

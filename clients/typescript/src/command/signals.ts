@@ -31,12 +31,43 @@ export function endWithReloader(reloaderPid: number): void {
   }, PARENT_CHECK_MS).unref();
 }
 
-/** For a child, which its parent stops. Returns the signals that it has got, as from systemd. */
-export function ignoreSignals(): Set<string> {
-  const names = new Set<string>();
-  const record = (name: string): void => void names.add(name);
-  process.on("SIGTERM", record).on("SIGINT", record);
-  return names;
+/** Keeps a child's stop signals from the app's listeners, which may exit or kill the programs of a running job. */
+export class HeldSignals {
+  /** The first that the child or its parent has got. */
+  #name: NodeJS.Signals | undefined;
+
+  constructor() {
+    // Node.js binds a signal to the `process.emit` of the time at which it gets its first listener.
+    const emitter = process as { emit: (event: string, ...args: unknown[]) => unknown };
+    const { emit } = emitter;
+    for (const name of ["SIGTERM", "SIGINT"] as const) {
+      const preloaded = (process as NodeJS.EventEmitter).rawListeners(name) as NodeJS.SignalsListener[];
+      process.removeAllListeners(name);
+      emitter.emit = (event, ...args) => {
+        if (event === name) this.add(name);
+        else emit.call(process, event, ...args);
+      };
+      process.on(name, this.add);
+      emitter.emit = emit;
+      for (const listener of preloaded) process.on(name, listener);
+    }
+  }
+
+  readonly add = (name: NodeJS.Signals): void => {
+    this.#name ??= name;
+  };
+
+  /** Calls the listeners, and gives them some time unless the event loop runs empty. */
+  async release(): Promise<void> {
+    const name = this.#name;
+    if (!name || process.listeners(name).every((listener) => listener === this.add)) return;
+
+    process.emit(name, name);
+    await new Promise((resolve) => {
+      process.once("beforeExit", resolve);
+      setTimeout(resolve, LISTENERS_MS).unref();
+    });
+  }
 }
 
 /** Every descendant of npm has its variables, also one that is meant to outlive its parent. */
@@ -49,3 +80,4 @@ function isForegroundOfNpm(): boolean {
 /** `npx` forwards the signal that a terminal sends to the whole group, so a repeat within this time does not count. */
 const SIGNAL_ECHO_MS = 1000;
 const PARENT_CHECK_MS = 100;
+const LISTENERS_MS = 2000;

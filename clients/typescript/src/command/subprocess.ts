@@ -5,8 +5,11 @@ import { constants } from "node:os";
 import type { Readable, Writable } from "node:stream";
 
 import type { LogRecord } from "../dispatcher/log.js";
+import { monotonicMs } from "../dispatcher/protocol.js";
 import { Timeout } from "../timeout.js";
 import { receive, Sender } from "./channel.js";
+import { commandLine } from "./command-line.js";
+import { endSession } from "./sessions.js";
 import { CAN_READ_MEMORY, HAS_GROUPS, killGroup, readResidentBytes } from "./system.js";
 import { ASSIGNMENT_VARIABLE, INPUT_FD, OUTPUT_FD } from "./protocol.js";
 import type { Assignment, ChildMessage, Hello, ParentMessage, Role } from "./protocol.js";
@@ -25,7 +28,7 @@ export class Subprocess {
   readonly pid: number;
   /** Resolves to nothing if the process ends first. */
   readonly hello: Promise<Hello | undefined>;
-  /** Resolves when the process is gone, and all its messages are handled. */
+  /** Resolves when the process and its programs are gone, and all its messages are handled. */
   readonly ended: Promise<Ending>;
   /** Gets the messages of each read. */
   onMessages: ((messages: ChildMessage[]) => void) | undefined;
@@ -35,6 +38,11 @@ export class Subprocess {
   #reportedBytes: number | undefined;
   /** The time that the app's stop hooks may take. */
   #stopHooksMs = 0;
+  /**
+   * How far the child's `monotonicMs` is ahead of the parent's. The transit of a heartbeat can only make it too small,
+   * so a deadline is never later for the child than for the parent.
+   */
+  #clockOffsetMs = -Infinity;
 
   /** @param args The command's arguments. */
   constructor(args: string[], role: Role) {
@@ -65,6 +73,11 @@ export class Subprocess {
   }
 
   send(message: ParentMessage): void {
+    if (message.type === "start") {
+      const { leaseEndsAt, startBy } = message;
+      const offsetMs = this.#clockOffsetMs;
+      message = { ...message, leaseEndsAt: leaseEndsAt + offsetMs, startBy: startBy && startBy + offsetMs };
+    }
     this.#sender.send(message);
   }
 
@@ -94,7 +107,9 @@ export class Subprocess {
       if (message.type === "hello") onHello(message);
       if (message.type === "hello" && message.hasStopHooks) this.#stopHooksMs = message.graceMs;
       if (message.type === "logged") this.#unlogged.shift()?.(true);
-      if (message.type === "heartbeat") this.#reportedBytes = message.residentBytes;
+      if (message.type !== "heartbeat") continue;
+      this.#reportedBytes = message.residentBytes;
+      this.#clockOffsetMs = Math.max(this.#clockOffsetMs, message.sentAt - monotonicMs());
     }
     this.onMessages?.(messages);
   }
@@ -103,9 +118,9 @@ export class Subprocess {
 /** Returns nothing if the system refuses, as when it is out of memory. */
 function start(args: string[], assignment: Assignment): ChildProcess | undefined {
   try {
-    return spawn(process.execPath, [...process.execArgv, process.argv[1] as string, ...args], {
+    return spawn(process.execPath, commandLine(args), {
       env: { ...process.env, [ASSIGNMENT_VARIABLE]: JSON.stringify(assignment) },
-      // Its own process group lets the parent end the processes that its jobs start. It can still read the terminal.
+      // Its own session lets the parent end the processes that its jobs start. It can still read the terminal.
       detached: HAS_GROUPS,
       stdio: ["inherit", "inherit", "inherit", "pipe", "pipe"],
     });
@@ -122,12 +137,12 @@ function endOf(child: ChildProcess | undefined): Promise<Ending> {
       if (child.pid === undefined) resolve({ status: 1, text: message });
     });
     child?.on("exit", (code, signal) => {
-      // A process that a job has started would run beside the job's retry.
-      if (HAS_GROUPS) killGroup(child.pid ?? 0);
+      // A program of a job would run beside the job's retry.
+      const ended = child.pid ? endSession(child.pid) : Promise.resolve();
       const status = code ?? 128 + constants.signals[signal as NodeJS.Signals];
-      const ending = { status, text: signal ?? `status ${status}` };
+      const ending = ended.then(() => ({ status, text: signal ?? `status ${status}` }));
 
-      // A process that has left the group can keep the pipes open.
+      // A process that has left the session can keep the pipes open.
       const timeout = new Timeout(DRAIN_MS, resolve.bind(null, ending));
       child.on("close", () => {
         timeout.clear();

@@ -123,7 +123,7 @@ export class Supervisor {
         });
     }
     this.#onStop(() => {
-      this.#forwardSignal(pool.serving);
+      this.#forwardSignal();
       stop();
     });
     logOutages(nodes, log);
@@ -151,11 +151,10 @@ export class Supervisor {
     else this.#stopping.addEventListener("abort", listener);
   }
 
-  /** The only process of a worker stands for the command, so the app's own handlers get the signal. */
-  #forwardSignal(children: Subprocess[]): void {
+  #forwardSignal(): void {
     const name: unknown = this.#stopping.reason;
-    if (this.#args.processes > 1 || (name !== "SIGTERM" && name !== "SIGINT")) return;
-    for (const child of children) child.send({ type: "signal", name });
+    if (name !== "SIGTERM" && name !== "SIGINT") return;
+    for (const child of Subprocess.all) child.send({ type: "signal", name });
   }
 }
 

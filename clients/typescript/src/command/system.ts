@@ -7,7 +7,7 @@ export const CAN_READ_MEMORY = existsSync("/proc/self/status");
 
 export const HAS_GROUPS = process.platform !== "win32";
 
-/** Kills a child of the command, with the processes that its jobs have started. */
+/** Kills a child of the command with most of its programs. Unlike `endSession`, it does not wait. */
 export function killGroup(pid: number): void {
   try {
     // The id 0 would mean the caller's own group.

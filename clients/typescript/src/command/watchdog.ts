@@ -3,12 +3,20 @@
 import { setTimeout as sleep } from "node:timers/promises";
 import { workerData } from "node:worker_threads";
 
+import { endPrograms } from "./sessions.js";
 import { killGroup } from "./system.js";
 
-const INTERVAL_MS = 250;
+const INTERVAL_MS = 100;
 /** A child whose event loop turns has ended by itself after this time. */
 const EXIT_MS = 1500;
 
-while (process.ppid === workerData) await sleep(INTERVAL_MS);
-await sleep(EXIT_MS);
-killGroup(process.pid);
+async function watch(): Promise<void> {
+  while (process.ppid === workerData) await sleep(INTERVAL_MS);
+  // A short lease can expire before this process has ended.
+  await endPrograms(process.pid);
+  await sleep(EXIT_MS);
+  await endPrograms(process.pid);
+  killGroup(process.pid);
+}
+
+void watch();

@@ -97,7 +97,7 @@ export const RELEASE: Settlement = { action: "release" };
 /** How long a job waits for a blocked event loop before it is left to another process or worker. */
 export const START_WAIT_MS = 1000;
 
-/** A clock that all processes of a machine share. */
+/** In Bun and Deno, each process has its own origin, so the command converts the times of an order. */
 export function monotonicMs(): number {
   return Number(process.hrtime.bigint()) / 1e6;
 }

@@ -33,6 +33,13 @@ export interface Services {
   newSteps: (attempt: Attempt) => Steps;
 }
 
+/** The programs that an attempt has started. Both methods resolve when they have ended. */
+export interface Programs {
+  /** Gives them a moment to end by themselves, and then kills them. */
+  end(): Promise<void>;
+  kill(): Promise<void>;
+}
+
 export class Attempt {
   readonly serial: number;
   readonly fields: JobFields;
@@ -48,6 +55,8 @@ export class Attempt {
   stopReason: LeaseLostError | undefined;
   /** Created by its first follow-up. */
   followUps: FollowUps | undefined;
+  /** Created by its first program, and only in a child of the command. */
+  programs: Programs | undefined;
   /** Set if a step has ended its function early. */
   suspension: Settlement | undefined;
   /** When its worker began to stop, by `performance.now`. */
@@ -159,6 +168,8 @@ export class Attempt {
         ? new HandlerTimeoutError(timeoutProblem(this.task))
         : new LeaseLostError(`the job ${this.fields.id} of ${this.task.name} must stop: ${PROBLEMS[cause]}`);
     this.#controller?.abort(this.stopReason);
+    // A function that waits for a program without its signal continues only when that has ended.
+    if (this.programs) setTimeout(() => void this.programs?.kill(), PROGRAMS_KEPT_MS);
   }
 
   /** Records that its function and its middleware have ended. Waits that it has left behind no longer concern the worker. */
@@ -250,6 +261,8 @@ const blockingTasks = new Set<string>();
 
 /** A job that reads a result that is already there must not lose its slot to a long one. */
 const SLOT_KEPT_MS = 50;
+
+const PROGRAMS_KEPT_MS = 500;
 
 const PROBLEMS = {
   canceled: "it was canceled",

@@ -161,6 +161,7 @@ export class Runner {
       settlement = await surround(this.#outermost, attempt.job, process);
     } catch (error) {
       settlement = await this.#settleFailure(attempt, error);
+      if (attempt.programs) await attempt.programs.end();
     }
     this.#finish(attempt, settlement as Settlement);
   }

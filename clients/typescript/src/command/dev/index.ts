@@ -5,6 +5,7 @@ import { setTimeout as sleep } from "node:timers/promises";
 
 import { Nodes } from "../../nodes.js";
 import { UsageError } from "../arguments.js";
+import { commandLine } from "../command-line.js";
 import { DEV_VARIABLE } from "../protocol.js";
 import { HAS_GROUPS } from "../system.js";
 import { checkAddress } from "./address.js";
@@ -62,7 +63,7 @@ export class Reloader {
 
   #startWorker(): void {
     const env = { ...process.env, [DEV_VARIABLE]: String(process.pid) };
-    const args = [...process.execArgv, ...process.argv.slice(1)];
+    const args = commandLine(process.argv.slice(2));
     // In a session of its own, the worker does not get a terminal's Ctrl-C, which would be its second signal.
     this.#worker = spawn(process.execPath, args, { env, detached: true, stdio: "inherit" });
     this.#isOutdated = false;
