@@ -88,7 +88,7 @@ def test_pending_work_is_no_result(site):
     site.start(program="converters")
     status = site.wait_for_end(site.enqueue("hurry", "return"))
     assert (status["state_name"], status["last_error"].split(";")[0]) in [
-        ("dead", "TypeError: the handler returned a pending future"),
+        ("dead", "TypeError: the handler returned a pending future instead of doing its work"),
         ("dead", "TypeError: the handler returned promises"),
     ]
 

@@ -118,7 +118,7 @@ def find_mistake(result: object) -> TypeError | None:
         if inspect.iscoroutine(item) and inspect.getcoroutinestate(item) == inspect.CORO_CREATED:
             return TypeError(f"the handler returned {item!r} instead of doing its work")
         if isinstance(item, _FUTURES) and not item.done():
-            return TypeError("the handler returned a pending future; wait for its result, or return nothing")
+            return TypeError("the handler returned a pending future instead of doing its work; wait for its result")
     return None
 
 
