@@ -21,7 +21,7 @@ pub(crate) struct Call<'a> {
     pub(crate) request: &'a LeaseRequest,
     pub(crate) rules: &'a GroupRules,
     pub(crate) index: &'a dyn MessageIndex,
-    /// The last delivery id before this call.
+    /// A lease up to this delivery id blocks its key. Usually it is the last one before this call.
     before: DeliveryId,
     pub(crate) messages_left: u32,
     bytes_left: u64,
@@ -332,7 +332,8 @@ impl GroupPartition {
     /// After this call has leased or expired a message, lets it also lease the key's next one, whose predecessors it now holds.
     /// An isolated message is not unlocked: it waits for them.
     fn unlock_next(&mut self, key: KeyHash, seq: Seq, call: &mut Call<'_>) {
-        if let Some(next) = self.key_queues.next(key, seq)
+        if !call.request.heads_only
+            && let Some(next) = self.key_queues.next(key, seq)
             && self.packed.first_of(key).is_none_or(|packed| next < packed)
             && let Some(entry) = self.entries.get(next).filter(|entry| entry.is_waiting() && !entry.alone)
             && let slot = ReadySlot::new(next, &entry)
@@ -414,7 +415,7 @@ impl<'a> Call<'a> {
             request,
             rules,
             index,
-            before,
+            before: if request.heads_only { DeliveryId::new(u64::MAX) } else { before },
             messages_left: limits.messages,
             bytes_left: limits.bytes,
             steps_left: limits.steps,

@@ -290,6 +290,8 @@ rules! {
     LateEndsStandAlone, since 6;
     /// Before, a topic's TTL counted from the publish, so it dropped every message with a longer delay.
     TopicTtlFollowsDelay, since 6;
+    /// Before, a worker got one job of an ordered task per response, whatever the number of its keys.
+    WorkersTakeHeads, since 6;
 }
 
 impl Rule {

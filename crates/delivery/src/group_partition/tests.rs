@@ -54,6 +54,7 @@ fn group() -> GroupPartition {
         now,
         granted_at: Position::default(),
         alone: false,
+        heads_only: false,
         is_exempt: false,
         visibility: None,
         other_partitions: Default::default(),

@@ -30,6 +30,8 @@ pub struct LeaseRequest {
     pub granted_at: Position,
     /// If set, the call leases one isolated message and nothing else. Otherwise it leases no isolated messages.
     pub alone: bool,
+    /// Whether, under key order, the call leases only the head of each key, so that all of its messages can start at once.
+    pub heads_only: bool,
     /// See [`Granted::is_exempt`](crate::Granted::is_exempt).
     pub is_exempt: bool,
     /// Set if the leases are visibility timeouts.

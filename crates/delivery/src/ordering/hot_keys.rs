@@ -333,6 +333,7 @@ mod tests {
             now: NOW,
             granted_at,
             alone: false,
+            heads_only: false,
             is_exempt: false,
             visibility: None,
             other_partitions: Default::default(),

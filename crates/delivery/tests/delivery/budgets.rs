@@ -110,6 +110,7 @@ impl TestRun {
                     now,
                     granted_at,
                     alone,
+                    heads_only: false,
                     is_exempt: false,
                     visibility: None,
                     other_partitions: Default::default(),

@@ -140,6 +140,7 @@ impl Bench {
             now: self.now(),
             granted_at: Position::default(),
             alone: self.alone,
+            heads_only: false,
             is_exempt: false,
             visibility: self.visibility,
             other_partitions: Default::default(),

@@ -61,6 +61,7 @@ impl TestRun {
             now: NOW,
             granted_at: Position::default(),
             alone: false,
+            heads_only: false,
             is_exempt: false,
             visibility: None,
             other_partitions: Default::default(),

@@ -278,6 +278,7 @@ fn lease(
         now,
         granted_at: state.position(),
         alone: budget.is_isolated,
+        heads_only: deliver.grant.as_take().is_some_and(|take| take.style == LeaseStyle::Heads),
         is_exempt: budget.terms.is_exempt,
         visibility: visibility(deliver.grant, state),
         other_partitions,
@@ -324,7 +325,7 @@ fn is_early(stop: LeaseStop) -> bool {
 
 fn visibility(grant: Grant, state: &State) -> Option<Visibility> {
     let style = grant.as_take()?.style;
-    (style != LeaseStyle::Plain).then_some(Visibility {
+    style.is_visibility().then_some(Visibility {
         wall: state.wall,
         is_repeatable: style == LeaseStyle::Repeatable,
         batches_by_key: state.has(Rule::BatchesByKey),

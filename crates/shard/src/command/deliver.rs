@@ -90,6 +90,16 @@ pub enum LeaseStyle {
     /// Visibility timeouts whose holder the client chose, so that it can repeat the request. A repeat restarts the leases if all
     /// are live and unchanged, and is rejected if only some are.
     Repeatable,
+    /// As `Plain`, but under key order only the first message of each key. Needs apply version 6.
+    Heads,
+}
+
+impl LeaseStyle {
+    /// Whether the leases are visibility timeouts.
+    #[must_use]
+    pub const fn is_visibility(self) -> bool {
+        matches!(self, Self::Visibility | Self::Repeatable)
+    }
 }
 
 /// Index entries of consecutive messages in one partition.
@@ -123,6 +133,7 @@ impl Field for Deliver {
                     LeaseStyle::Plain => 2,
                     LeaseStyle::Visibility => 3,
                     LeaseStyle::Repeatable => 4,
+                    LeaseStyle::Heads => 5,
                 });
                 out.put_u64(take.max_bytes);
                 out.put_u16(take.partition.unwrap_or(Partition::ANY).get());
@@ -140,8 +151,13 @@ impl Field for Deliver {
         let grant = match fields.u8()? {
             0 => Grant::Push { window_messages: fields.u32()?, window_bytes: fields.u64()? },
             1 => Grant::Pull { node_incarnation: fields.u64()?, pull_id: fields.u64()?, max_bytes: fields.u64()? },
-            kind @ 2..=4 => Grant::Take(Take {
-                style: [LeaseStyle::Plain, LeaseStyle::Visibility, LeaseStyle::Repeatable][usize::from(kind - 2)],
+            kind @ 2..=5 => Grant::Take(Take {
+                style: match kind {
+                    2 => LeaseStyle::Plain,
+                    3 => LeaseStyle::Visibility,
+                    4 => LeaseStyle::Repeatable,
+                    _ => LeaseStyle::Heads,
+                },
                 max_bytes: fields.u64()?,
                 partition: Some(Partition::new(fields.u16()?)).filter(|partition| *partition != Partition::ANY),
                 lease_ms: if fields.flag("has lease_ms")? { Some(fields.lease_ms()?) } else { None },

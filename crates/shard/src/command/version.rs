@@ -2,7 +2,7 @@
 
 use super::{
     ChangeGroup, ChangeQueue, ChangeTopic, Command, CreateGroup, CreateQueue, CreateTopic, Deliver, ExchangeCommand,
-    FamilyCommand, Grant, Import, JoinGroup, MoveStep, PublishRecord, RecurringAction, SettleKind,
+    FamilyCommand, Grant, Import, JoinGroup, LeaseStyle, MoveStep, PublishRecord, RecurringAction, SettleKind, Take,
 };
 use crate::defaults::{DefaultKey, DefaultsPatch, PIN};
 use crate::settings::{Preset, Setting, SettingsPatch, UNSET};
@@ -24,6 +24,8 @@ impl Command {
         } else if let Self::Transaction(both) = self
             && both.acks.items.iter().any(|item| !item.kind.is_ack())
         {
+            6
+        } else if let Self::Deliver(Deliver { grant: Grant::Take(Take { style: LeaseStyle::Heads, .. }), .. }) = self {
             6
         } else if self.has_fields_of_version_5() {
             5

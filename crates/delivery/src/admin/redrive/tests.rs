@@ -66,6 +66,7 @@ impl Rig {
             now,
             granted_at,
             alone,
+            heads_only: false,
             is_exempt: false,
             visibility: None,
             other_partitions: Default::default(),

@@ -249,6 +249,7 @@ impl Run<'_> {
             now: self.now(),
             granted_at: Position::default(),
             alone,
+            heads_only: pull && member == 1,
             is_exempt: false,
             visibility: (pull && member == 0).then_some(visibility),
             other_partitions: Default::default(),

@@ -380,6 +380,7 @@ impl Pair<'_> {
             now: self.now(),
             granted_at: Position::default(),
             alone,
+            heads_only: grant == Grant::Pull && member.get() == 1,
             is_exempt: false,
             visibility: is_visibility.then_some(visibility),
             other_partitions: Default::default(),

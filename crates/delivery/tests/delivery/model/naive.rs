@@ -356,7 +356,7 @@ impl Model {
         self.adopt(rules.order);
         self.calls += 1;
         let (limits, now) = (request.limits, request.now.cluster.get());
-        let (call_from, mut bytes) = (*last_id + 1, limits.bytes);
+        let (call_from, mut bytes) = (if request.heads_only { u64::MAX } else { *last_id + 1 }, limits.bytes);
         let left_behind = match self.fall_due(now, rules, steps, handed) {
             Ok(left_behind) => left_behind,
             Err(stop) => return stop,

@@ -110,7 +110,7 @@ fn a_worker_serves_two_shards_and_outlasts_one() {
     let api = machines.http(2);
     let topics = [api.topic("old"), api.create("new", json!({"preset": "jobs"}))];
     assert_eq!([machines.shard_of("old"), machines.shard_of("new")], [0, 1]);
-    // An ordered topic would give one job per response.
+    // An ordered topic would give one job of each key.
     topics[0].patch(json!({"order": "none"})).expect(200);
     topics.iter().for_each(|topic| topic.fill(20));
 

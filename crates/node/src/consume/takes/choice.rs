@@ -15,7 +15,7 @@ use mortarmq_calls::refusal::failure;
 use mortarmq_calls::{Candidate, Delivery, Failure, JobDetails, Needs, Receive, Received};
 use mortarmq_delivery::Order;
 use mortarmq_shard::dead_letter::worker_group;
-use mortarmq_shard::{Command, Outcome, Refusal, State};
+use mortarmq_shard::{Command, LeaseStyle, Outcome, Refusal, Rule, State};
 use mortarmq_types::{GroupId, Mutant, Partition, TopicIncarnation};
 
 use super::waits::{QueueKey, Wait};
@@ -97,12 +97,13 @@ impl Choice {
 }
 
 impl Wait {
-    /// The most messages of its next command. Under key order, a batch can hold several of one key, and a worker that chooses
-    /// among topics could start only the first.
+    /// The most messages of its next command. A worker that chooses among topics starts all of them at once, so it must not get two
+    /// of one key.
     pub(super) fn max_messages(&self, state: &State) -> u32 {
         let is_ordered =
             || state.groups.get(&self.queue.0).is_some_and(|group| group.settings.rules().order != Order::None);
-        if self.choice.is_some() && is_ordered() { self.receive.max_messages.min(1) } else { self.receive.max_messages }
+        let may_repeat_key = self.choice.is_some() && self.receive.style != LeaseStyle::Heads && is_ordered();
+        if may_repeat_key { self.receive.max_messages.min(1) } else { self.receive.max_messages }
     }
 
     /// Completes the reply to a receive among several topics.
@@ -139,6 +140,9 @@ impl Consumers {
             self.abandon_take(engine, earlier);
         }
 
+        if engine.base.state().has(Rule::WorkersTakeHeads) {
+            receive.style = LeaseStyle::Heads;
+        }
         let collects = is_retry && !Mutant::ChoiceForgetsLeases.is_on();
         let mut choice = Choice::default();
         for candidate in std::mem::take(&mut receive.among) {

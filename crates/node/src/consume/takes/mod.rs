@@ -91,7 +91,7 @@ impl Consumers {
     fn lookahead(&self, base: &Base, slot: u64, lagging: &[Partition]) -> u64 {
         let state = base.state();
         let wait = &self.takes().waits[&slot];
-        if lagging.is_empty() || wait.receive.style == LeaseStyle::Plain || !state.has(Rule::BatchesByKey) {
+        if lagging.is_empty() || !wait.receive.style.is_visibility() || !state.has(Rule::BatchesByKey) {
             return 0;
         }
 

@@ -242,6 +242,25 @@ fn p8_ordered_task_gives_one_job_at_a_time() {
 }
 
 #[test]
+fn p8_ordered_task_gives_the_first_job_of_each_key() {
+    for options in [r#"{"preset":"jobs","order":"key"}"#, r#"{"preset":"jobs","order":"key","fair":true}"#] {
+        let mut tasks = Tasks::new(&[options]);
+        for (count, key) in [(3, b"a"), (1, b"b"), (2, b"c")] {
+            tasks.enqueue(0, count, key);
+        }
+
+        for expected in [&[0, 3, 4][..], &[1, 5], &[2]] {
+            let received = tasks.receive(5, &[]);
+            let mut numbers: Vec<_> = received.messages.iter().map(number_of).collect();
+            numbers.sort_unstable();
+            assert_eq!(numbers, expected, "{options}");
+            assert!(tasks.receive(5, &[]).messages.is_empty());
+            tasks.ack(received);
+        }
+    }
+}
+
+#[test]
 fn suspect_is_marked_even_after_a_release() {
     let mut tasks = Tasks::new(&[PLAIN, r#"{"preset":"jobs","lease_ms":1000,"retry_backoff_base_ms":0}"#]);
     tasks.enqueue(1, 1, b"");

@@ -281,7 +281,12 @@ fn grant(random: &mut Rng) -> Grant {
             max_bytes: random.number(100),
             lease_ms: (random.below(2) == 0).then(|| lease_ms(random)),
             partition: (random.below(2) == 0).then(|| random.partition()),
-            style: *random.pick(&[LeaseStyle::Plain, LeaseStyle::Visibility, LeaseStyle::Repeatable]),
+            style: *random.pick(&[
+                LeaseStyle::Plain,
+                LeaseStyle::Visibility,
+                LeaseStyle::Repeatable,
+                LeaseStyle::Heads,
+            ]),
         });
     }
     if random.below(4) == 0 {

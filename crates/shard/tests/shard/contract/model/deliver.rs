@@ -13,7 +13,7 @@ use super::{
 use mortarmq_delivery::{DropReason, Leased};
 use mortarmq_shard::command::Deliver;
 use mortarmq_shard::ledger::LedgerKind;
-use mortarmq_shard::{DeliverEffect, Effect, Grant, IndexRange, LeaseStyle, Outcome, Setting, Take};
+use mortarmq_shard::{DeliverEffect, Effect, Grant, IndexRange, Outcome, Setting, Take};
 use mortarmq_types::{Attempt, Cause, DeliveryId, GroupId, LeaseTime, MemberId, Partition, Seq};
 
 /// The most messages that one command examines.
@@ -233,7 +233,7 @@ impl Model {
         };
         let take = if let Grant::Take(take) = deliver.grant { take } else { Take::default() };
         let own_lease_ms = Some(self.terms(deliver.group, deliver.member).lease_ms).filter(|ms| *ms != 0);
-        let is_visibility = matches!(deliver.grant, Grant::Take(take) if take.style != LeaseStyle::Plain);
+        let is_visibility = matches!(deliver.grant, Grant::Take(take) if take.style.is_visibility());
         Call {
             received_at: if is_visibility { self.wall.get() as u32 } else { 0 },
             by_key: is_visibility && group.keeps_order() && self.defaults().apply_version >= 3,
