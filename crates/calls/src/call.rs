@@ -83,6 +83,9 @@ pub struct Receive {
     /// same name, except for a [dead-letter topic](mortarmq_shard::dead_letter::worker_group). It needs plain leases and no partition.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub among: Vec<Candidate>,
+    /// Whether a dead-letter topic among them is read through the group of that name too.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_one_group: bool,
 }
 
 /// One of the topics that a receive may lease from.
@@ -162,6 +165,9 @@ pub struct Received {
     /// For such a receive, one item for each message, unless their group is gone.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub details: Vec<JobDetails>,
+    /// For such a receive: a setting of their group that messages would defeat if they waited in their worker.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub limit: Option<String>,
 }
 
 /// What a task worker learns about a job besides its message.
@@ -250,7 +256,15 @@ impl Received {
     /// Messages under plain leases.
     #[must_use]
     pub const fn new(group: GroupName, messages: Vec<Delivery>) -> Self {
-        Self { group, messages, is_repeatable: false, is_isolated: false, skipped: Vec::new(), details: Vec::new() }
+        Self {
+            group,
+            messages,
+            is_repeatable: false,
+            is_isolated: false,
+            skipped: Vec::new(),
+            details: Vec::new(),
+            limit: None,
+        }
     }
 
     /// The call that returns the messages to their group without counting an attempt; `None` if there are none.

@@ -229,6 +229,7 @@ impl Queue {
                     keeps_order,
                     worker: Some(Box::new(worker.clone())),
                     among: Vec::new(),
+                    is_one_group: false,
                 };
                 let reply = tokio::select! {
                     biased;

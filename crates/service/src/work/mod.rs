@@ -26,12 +26,22 @@ use crate::queue::Queue;
 /// One request of a worker.
 #[derive(Clone, Copy, Debug)]
 pub struct Work<'a> {
-    /// The consumer group, in every topic that is not a dead-letter topic.
+    /// The consumer group.
     pub group: &'a str,
+    /// Whether `group` applies to dead-letter topics too, which are otherwise read through `on_dead`.
+    pub is_one_group: bool,
     /// The leases to settle or renew.
     pub changes: &'a [LeaseChange<'a>],
     /// The worker's free slots, if it wants jobs.
     pub offer: Option<Offer<'a>>,
+}
+
+impl<'a> Work<'a> {
+    /// The worker's group in a topic.
+    #[must_use]
+    pub fn group_in(&self, topic: &str) -> &'a str {
+        if self.is_one_group { self.group } else { worker_group(topic, self.group) }
+    }
 }
 
 /// An action on one lease.
@@ -56,6 +66,8 @@ pub struct Offer<'a> {
     pub max_messages: u32,
     /// The most bytes. The first job may exceed it.
     pub max_bytes: u64,
+    /// The duration of the leases, if not that of their group.
+    pub lease_ms: Option<u32>,
     /// How long to wait for a job. It must be 0 if the request also changes leases.
     pub wait_ms: u64,
     /// The sender, as operators see it.
@@ -79,13 +91,13 @@ impl Queue {
     /// # Errors
     /// If the request is invalid, or no part of it has succeeded and another node or a later attempt might.
     pub async fn work<'a>(&self, caller: &Caller, work: Work<'a>) -> Result<WorkDone<'a>, Failure> {
-        let Work { group, changes, offer } = work;
+        let Work { group, changes, offer, .. } = work;
         assert!(changes.is_empty() || offer.is_none_or(|offer| offer.wait_ms == 0), "a confirmation must not wait");
         check_group(group)?;
 
         let unpaused = self.pause_groups(caller, work).await;
         let settle = async { Ok(self.change_leases(caller, work, unpaused).await) };
-        let receive = OptionFuture::from(offer.map(|offer| self.receive_among(caller, group, offer)));
+        let receive = OptionFuture::from(offer.map(|offer| self.receive_among(caller, work, offer)));
         let (settlements, reception) = self.in_one_commit(settle, receive).await?;
         let Reception { jobs, errors, was_served } = reception.unwrap_or_default();
 
@@ -114,7 +126,7 @@ impl Queue {
                 caller.require(Action::Consume, topic)?;
                 self.check_lock(caller, topic).await?;
 
-                let group = worker_group(topic, work.group).to_owned();
+                let group = work.group_in(topic).to_owned();
                 let operation = AdminOperation::PauseFor { topic: topic.to_owned(), group, duration_ms };
                 let audit = Audit::from_operation(&caller.rights, &operation);
                 self.run_for_worker(operation, audit).await
@@ -140,7 +152,7 @@ impl Queue {
         let offered = work.offer.iter().flat_map(|offer| offer.topics).map(|(topic, _)| *topic);
         let is_shared = !by_topic.is_empty() && self.spans_shards(by_topic.keys().copied().chain(offered));
         let calls = by_topic.iter().map(|(topic, items)| async move {
-            let settle = self.settle_each(caller, topic, worker_group(topic, work.group), items);
+            let settle = self.settle_each(caller, topic, work.group_in(topic), items);
             let result = if is_shared { within_patience(settle).await } else { settle.await };
             (*topic, result.map(Vec::into_iter))
         });

@@ -14,7 +14,7 @@ use mortarmq_shard::LeaseStyle;
 use mortarmq_types::{ShardId, TopicIncarnation};
 use mortarmq_wire::{ErrorCode, Outcome};
 
-use super::{Offer, PATIENCE, within_patience};
+use super::{Offer, PATIENCE, Work, within_patience};
 use crate::access::Action;
 use crate::access::login::Caller;
 use crate::messages::{Messages, Unsent, new_holder, random_id};
@@ -40,7 +40,7 @@ struct Part<'a> {
 /// One receive, on its way through the shards.
 struct Search<'a, 'b> {
     queue: &'b Queue,
-    group: &'b str,
+    work: Work<'b>,
     offer: Offer<'a>,
 }
 
@@ -49,7 +49,7 @@ type Responses = BTreeMap<ShardId, Result<Received, Failure>>;
 
 impl Queue {
     /// Leases jobs of one of the offered topics. Dropping the future ends the wait, and releases any jobs that were leased for it.
-    pub(super) async fn receive_among<'a>(&self, caller: &Caller, group: &str, offer: Offer<'a>) -> Reception<'a> {
+    pub(super) async fn receive_among<'a>(&self, caller: &Caller, work: Work<'_>, offer: Offer<'a>) -> Reception<'a> {
         let mut reception = Reception::default();
         let parts = self.split_by_shard(caller, offer.topics, &mut reception.errors).await;
 
@@ -63,7 +63,7 @@ impl Queue {
         };
 
         let mut responses = Responses::new();
-        let found = Search { queue: self, group, offer }.run(&parts, &mut responses).await;
+        let found = Search { queue: self, work, offer }.run(&parts, &mut responses).await;
         for part in &parts {
             match responses.remove(&part.shard) {
                 Some(Ok(received)) => self.note_served(part, received.skipped, &mut reception),
@@ -189,20 +189,21 @@ impl<'a> Search<'a, '_> {
     }
 
     async fn ask(&self, part: &Part<'_>, wait_ms: u64) -> Result<Received, Failure> {
-        let Self { queue, group, offer } = *self;
-        let group = GroupName { topic: part.candidates[0].topic, name: group.to_owned() };
+        let Self { queue, work, offer } = *self;
+        let group = GroupName { topic: part.candidates[0].topic, name: work.group.to_owned() };
         let receive = Receive {
             group: group.clone(),
             holder: new_holder()?,
             max_messages: offer.max_messages,
             max_bytes: offer.max_bytes,
             wait_ms,
-            lease_ms: None,
+            lease_ms: offer.lease_ms,
             partition: None,
             style: LeaseStyle::Plain,
             keeps_order: false,
             worker: Some(Box::new(offer.worker.clone())),
             among: part.candidates.clone(),
+            is_one_group: work.is_one_group,
         };
         let reply = tokio::select! {
             biased;

@@ -8,10 +8,9 @@ use mortarmq_admin_api::ErrorBody;
 use mortarmq_calls::{Failure, Settlement};
 use mortarmq_service::{LeaseChange, Offer, Postponed, Work, WorkDone};
 use mortarmq_shard::SettleKind;
-use mortarmq_shard::dead_letter::worker_group;
 use mortarmq_shard::ledger::{TEXT_BYTES_MAX, longest_start};
 use mortarmq_shard::queue::QUEUE_GROUP;
-use mortarmq_shard::settings::{AGE_MAX_MS, LEASE_MAX_MS};
+use mortarmq_shard::settings::{AGE_MAX_MS, LEASE_MAX_MS, LEASE_MIN_MS};
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 use utoipa::ToSchema;
@@ -34,8 +33,10 @@ use crate::wait::Wait;
 #[derive(Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 struct WorkRequest<'a> {
-    /// The consumer group in every topic; `default` if absent. In a dead-letter topic, it is always `on_dead`.
+    /// The consumer group in every topic; `default` if absent.
     group: Option<String>,
+    /// Unless this is false, a dead-letter topic is read through its group `on_dead` instead.
+    on_dead: Option<bool>,
     /// The leases, of any topics.
     #[serde(borrow)]
     #[schema(value_type = Option<Vec<WorkItem>>, max_items = 100)]
@@ -93,6 +94,9 @@ struct WorkTerms<'a> {
     /// The worker's free slots.
     #[schema(minimum = 1, maximum = 100)]
     max: u32,
+    /// The duration of the leases, if not that of their group.
+    #[schema(minimum = 1000, maximum = 43_200_000)]
+    lease_ms: Option<u32>,
     /// How long to wait for a job. A request that also changes leases cannot wait.
     #[serde(default)]
     wait_ms: u64,
@@ -114,6 +118,9 @@ struct WorkResponse<'a> {
     results: &'a [WorkResult],
     /// The leased jobs, which are all of one topic.
     messages: Vec<Message<'a>>,
+    /// A setting of their group that they would defeat if they waited in the worker, such as `rate_limit`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    limit: Option<&'a str>,
     /// The topics of `receive` that could not be served.
     errors: &'a [TopicError<'a>],
 }
@@ -150,7 +157,7 @@ pub(crate) async fn work(node: Context, body: RawBody, Headers(headers): Headers
     if !names_its_client(&headers) {
         return Err(Refusal::parameter("a worker needs a non-empty X-Narad-Client header"));
     }
-    let WorkRequest { group, settle, receive } = body::parse(body.bytes()?)?;
+    let WorkRequest { group, on_dead, settle, receive } = body::parse(body.bytes()?)?;
     let items = settle.map(|items| items.0).unwrap_or_default();
     let group = group.as_deref().unwrap_or(QUEUE_GROUP);
 
@@ -163,6 +170,7 @@ pub(crate) async fn work(node: Context, body: RawBody, Headers(headers): Headers
         topics,
         max_messages: terms.max,
         max_bytes: PAYLOAD_BYTES_MAX,
+        lease_ms: terms.lease_ms,
         wait_ms: wait.ms,
         worker: &worker,
     });
@@ -177,13 +185,13 @@ pub(crate) async fn work(node: Context, body: RawBody, Headers(headers): Headers
         }
     }
     let changes: Vec<_> = parsed.iter().flatten().cloned().collect();
-    let WorkDone { settlements, jobs, errors } =
-        Box::pin(node.queue().work(&node.caller, Work { group, changes: &changes, offer })).await?;
+    let work = Work { group, is_one_group: on_dead == Some(false), changes: &changes, offer };
+    let WorkDone { settlements, jobs, errors } = Box::pin(node.queue().work(&node.caller, work)).await?;
 
     let mut settlements = settlements.into_iter();
     let result_of = |(item, change): (&WorkItem<'_>, Result<LeaseChange<'_>, Refusal>)| match change {
         Ok(LeaseChange { topic, receipt, kind, .. }) => {
-            let (result, group) = (settlements.next().expect("each change has a result"), worker_group(topic, group));
+            let (result, group) = (settlements.next().expect("each change has a result"), work.group_in(topic));
             if let (Some(Until(ids)), &SettleKind::Postpone { delay_ms }, Ok(settlement)) =
                 (&item.until, &kind, &result)
             {
@@ -202,10 +210,13 @@ pub(crate) async fn work(node: Context, body: RawBody, Headers(headers): Headers
     let errors = &errors.into_iter().map(TopicError::new).collect::<Vec<_>>();
 
     Ok(wait.report(match jobs {
-        None => json(&WorkResponse { results, messages: Vec::new(), errors })?,
-        Some((topic, jobs)) => leased::respond(&node, topic, jobs, encoding, |messages, line| {
-            to_line(&WorkResponse { results, messages, errors }, line)
-        }),
+        None => json(&WorkResponse { results, messages: Vec::new(), limit: None, errors })?,
+        Some((topic, mut jobs)) => {
+            let limit = jobs.received.limit.take();
+            leased::respond(&node, topic, jobs, encoding, |messages, line| {
+                to_line(&WorkResponse { results, messages, limit: limit.as_deref(), errors }, line)
+            })
+        }
     }))
 }
 
@@ -218,6 +229,9 @@ impl WorkTerms<'_> {
         }
         if !(1..=MESSAGES_MAX).contains(&u64::from(self.max)) {
             return Err(Refusal::parameter(format!("max must be from 1 to {MESSAGES_MAX}")));
+        }
+        if self.lease_ms.is_some_and(|lease_ms| !(LEASE_MIN_MS..=LEASE_MAX_MS).contains(&lease_ms.into())) {
+            return Err(Refusal::parameter("lease_ms must be from 1 second to 12 hours"));
         }
         if has_changes && self.wait_ms > 0 {
             return Err(Refusal::parameter("a request that settles cannot wait: omit wait_ms, or send two requests"));

@@ -14,8 +14,8 @@ use std::collections::VecDeque;
 use mortarmq_calls::refusal::failure;
 use mortarmq_calls::{Candidate, Delivery, Failure, JobDetails, Needs, Receive, Received};
 use mortarmq_delivery::Order;
-use mortarmq_shard::dead_letter::worker_group;
-use mortarmq_shard::{Command, LeaseStyle, Outcome, Refusal, Rule, State};
+use mortarmq_shard::dead_letter::ON_DEAD_GROUP;
+use mortarmq_shard::{Command, LeaseStyle, Outcome, Refusal, Rule, Setting, State};
 use mortarmq_types::{GroupId, Mutant, Partition, TopicIncarnation};
 
 use super::waits::{QueueKey, Wait};
@@ -27,6 +27,10 @@ use crate::consume::Consumers;
 use crate::consume::scheduler::supply::has_supply;
 use crate::engine::Engine;
 use crate::write::waiter::WaiterKind;
+
+/// Under these settings, messages that wait in a worker would start in a burst, keep leases from idle workers, or miss a successor.
+const START_LIMITS: [Setting; 5] =
+    [Setting::RateLimit, Setting::MaxLeases, Setting::MaxLeasesPerKey, Setting::KeyIntervalMs, Setting::KeepLatest];
 
 /// The topics of a receive.
 #[derive(Debug, Default)]
@@ -82,9 +86,10 @@ impl Choice {
             self.skipped.push((id, failure(&Refusal::UnknownTopic)));
             return None;
         };
-        let Some(&group) = topic.groups.get(worker_group(&topic.name, &receive.group.name)) else {
-            // Only a declaration creates the group of a dead-letter topic, so that one also deletes it.
-            return (!topic.holds_dead_letters()).then(|| creation(state, id, topic, receive));
+        let is_on_dead = topic.holds_dead_letters() && !receive.is_one_group;
+        let Some(&group) = topic.groups.get(if is_on_dead { ON_DEAD_GROUP } else { &receive.group.name }) else {
+            // Only a declaration creates that group of a dead-letter topic, so that one also deletes it.
+            return (!is_on_dead).then(|| creation(state, id, topic, receive));
         };
         if let Err(refusal) = state.check_take(group) {
             self.skipped.push((id, failure(&refusal)));
@@ -115,8 +120,13 @@ impl Wait {
         received.group.name.clone_from(&group.name);
         received.is_isolated = group.partitions[first.partition.index()].holds_alone(self.receive.holder);
 
+        let topic = &state.topics[&group.topic];
+        let limit = START_LIMITS.into_iter().find(|setting| group.settings.get(*setting) != 0);
+        let limit = limit.or(topic.has_priorities().then_some(Setting::MaxPriority));
+        received.limit = limit.map(|setting| setting.key().to_owned());
+
         let rules = group.settings.rules();
-        let is_dead_letter = state.topics[&group.topic].holds_dead_letters();
+        let is_dead_letter = topic.holds_dead_letters();
         let details = |delivery: &Delivery| JobDetails {
             retry_delay_ms: rules.retry_delay_ms(delivery.attempt, delivery.seq, delivery.delivery_id),
             dead_job: is_dead_letter.then(|| dead_job(state, group.topic, &delivery.record).into()),

@@ -60,6 +60,7 @@ impl Tasks {
             style: LeaseStyle::Plain,
             worker: None,
             among: self.topics.iter().zip(running).map(|(&topic, running)| Candidate { topic, running }).collect(),
+            is_one_group: false,
         }))
     }
 

@@ -101,6 +101,7 @@ impl Group {
             style: LeaseStyle::Plain,
             worker: None,
             among: Vec::new(),
+            is_one_group: false,
         };
         self.rig.node.handle_call(self.rig.now, self.last_id.into(), Call::Receive(receive));
         self.rig.pump().expect("no crash");

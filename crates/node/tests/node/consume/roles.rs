@@ -83,6 +83,7 @@ fn receive(rig: &mut Rig, topic: TopicIncarnation, wait_ms: u64) {
         keeps_order: false,
         worker: None,
         among: Vec::new(),
+        is_one_group: false,
     };
     rig.node.handle_call(rig.now, 1, Call::Receive(receive));
     rig.pump().expect("no crash");

@@ -172,6 +172,7 @@ fn begin_receive(rig: &mut Rig, topic: TopicIncarnation, style: LeaseStyle) {
         style,
         worker: None,
         among: Vec::new(),
+        is_one_group: false,
     };
     rig.node.handle_call(rig.now, 1, Call::Receive(receive));
     rig.pump().expect("no crash");

@@ -79,6 +79,7 @@ impl World {
             style: LeaseStyle::Plain,
             worker: None,
             among: Vec::new(),
+            is_one_group: false,
         };
         let is_abandoned = rng.below(1000) < self.settings.abandon_permille && !self.is_healing;
         let abandon_us = self.now_us + rng.below(1 + self.settings.sync_us * 4 + self.settings.peer_us * 4);

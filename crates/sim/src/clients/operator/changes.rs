@@ -89,6 +89,7 @@ impl World {
             style: LeaseStyle::Plain,
             worker: None,
             among: Vec::new(),
+            is_one_group: false,
         };
         let second = Receive { holder: self.calls.new_holder(), ..receive.clone() };
         for receive in [receive, second] {

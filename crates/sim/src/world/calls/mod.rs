@@ -140,6 +140,7 @@ impl World {
             keeps_order: false,
             worker: None,
             among: Vec::new(),
+            is_one_group: false,
         }
     }
 

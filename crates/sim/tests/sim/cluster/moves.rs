@@ -47,6 +47,7 @@ fn lease(fleet: &mut Fleet, topic: TopicIncarnation) -> Call {
         style: LeaseStyle::Plain,
         worker: None,
         among: Vec::new(),
+        is_one_group: false,
     };
     let Ok(CallResponse::Received(received)) = fleet.ask(0, Call::Receive(receive)) else { panic!("no lease") };
     Call::Settle {

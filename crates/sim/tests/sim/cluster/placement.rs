@@ -255,6 +255,7 @@ impl Client {
             style: LeaseStyle::Plain,
             worker: None,
             among: Vec::new(),
+            is_one_group: false,
         };
 
         self.record(format!("receive {name}"), &Call::Receive(receive), |client, response| {

@@ -6,6 +6,7 @@ use serde_json::{Value, json};
 
 use super::{enqueue, queue};
 use crate::http::client::{Api, assert_fields, column};
+use crate::support::Cluster;
 
 /// Sends a worker's request.
 pub(crate) fn work(api: &Api, body: Value) -> Value {
@@ -99,6 +100,38 @@ fn job_learns_what_its_failure_would_mean() {
 }
 
 #[test]
+fn worker_sets_its_lease_and_learns_of_a_limit() {
+    for (settings, limit) in [
+        (json!({"fair": true}), None),
+        (json!({"rate_limit": 100}), Some("rate_limit")),
+        (json!({"max_leases_per_key": 2}), Some("max_leases_per_key")),
+        (json!({"preset": "jobs", "max_priority": 1}), Some("max_priority")),
+    ] {
+        let (_node, api) = Cluster::single();
+        let mail = api.create("mail", settings);
+        enqueue(&mail);
+
+        let response = work(&mail.api, json!({"receive": {"topics": ["mail"], "max": 1, "lease_ms": 3_600_000}}));
+        assert!(response["messages"][0]["lease_ms"].as_u64().unwrap() > 3_000_000, "{response}");
+        assert_eq!(response["limit"].as_str(), limit);
+    }
+}
+
+#[test]
+fn worker_can_read_dead_letters_through_its_own_group() {
+    let (_node, mail) = queue(json!({"preset": "jobs"}));
+    enqueue(&mail);
+    work(&mail.api, json!({"settle": [item(&receive(&mail.api, &["mail"], 1)[0], "dead", json!({}))]}));
+
+    let terms = json!({"topics": ["$dlq.mail"], "max": 1, "wait_ms": 5000});
+    let letter = &work(&mail.api, json!({"group": "audit", "on_dead": false, "receive": terms}))["messages"][0];
+    assert_eq!(letter["group"], "audit");
+    let response =
+        work(&mail.api, json!({"group": "audit", "on_dead": false, "settle": [item(letter, "ack", json!({}))]}));
+    assert_eq!(column(&response["results"], "status"), json!([204]));
+}
+
+#[test]
 fn postponement_can_pause_its_task() {
     let (_node, mail) = queue(json!({"preset": "jobs"}));
     (0..3).for_each(|_| drop(enqueue(&mail)));
@@ -147,6 +180,7 @@ fn invalid_request_changes_nothing() {
         (json!({"topics": ["mail"], "max": 0}), "max must be"),
         (json!({"topics": ["mail"], "max": 1, "wait_ms": 1}), "cannot wait"),
         (json!({"topics": ["mail"], "max": 1, "wait": 1}), "wait"),
+        (json!({"topics": ["mail"], "max": 1, "lease_ms": 999}), "lease_ms must be"),
     ] {
         let api = mail.api.with("x-narad-client", "test");
         api.post("/v1/work", json!({"settle": [ack], "receive": receive})).expect_refused(400, cause);
