@@ -22,7 +22,8 @@ def thread_frames() -> Iterator[dict[int, FrameType]]:
         was_enabled = gc.isenabled()
         gc.disable()
         try:
-            yield sys._current_frames()
+            # The frame of a suspended generator has no caller, so this thread gets that of the block.
+            yield sys._current_frames() | {threading.get_ident(): sys._getframe(2)}
         finally:
             if was_enabled:
                 gc.enable()
