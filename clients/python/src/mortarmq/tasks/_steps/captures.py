@@ -59,7 +59,8 @@ class Captures:
         values: list[Any] = [value]
         seen: set[int] = set()
         for it in values:
-            if _is_container(type(it)) and id(it) not in self._lasting and id(it) not in seen:
+            kind: type = type(it)
+            if _is_container(kind) and id(it) not in self._lasting and id(it) not in seen:
                 seen.add(id(it))
                 items = _items_of(it) if len(values) + _size_of(it) <= _ITEMS_MAX else None
                 contents.append((it, _size_of(it), items))
