@@ -58,6 +58,7 @@ impl Cluster {
             style: LeaseStyle::Plain,
             worker: Some(Box::default()),
             among: self.among.clone(),
+            is_one_group: false,
         };
         self.sim.call(node, Call::Receive(receive))
     }
