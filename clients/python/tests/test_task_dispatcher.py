@@ -247,7 +247,7 @@ def test_invalid_settlement_is_repeated_in_a_plainer_form(pool):
     for attempt in itertools.chain.from_iterable(iter(lambda: leases.take(leases.settlements), [])):
         sent.append(attempt.settlement)
         leases.record_settlement(attempt, {"status": 400}, 0)
-    assert sent == [Settlement("ack", result="1"), Settlement("ack", "the broker has refused it"), ACK]
+    assert sent == [Settlement("ack", result="1"), Settlement("ack", "the broker or a proxy has refused it"), ACK]
     assert not leases.held
 
 

@@ -70,6 +70,8 @@ class Request:
     """Whether its body has only `messages`, with one message, which may share a request with others."""
     outlasts_proxy: bool = False
     """Whether a response that is not the broker's counts as an outage, once the client has connected."""
+    may_be_too_large: bool = False
+    """Whether a proxy's refusal of its size is final despite `outlasts_proxy`, as it is for any publish."""
     expected_field: str | None = None
     """A field of the broker's response. A success without it comes from something else."""
     on_attempt: Callable[[], None] = lambda: None
@@ -194,8 +196,9 @@ class Attempts:
 
     def _error_of(self, response: Response) -> errors.MortarMQError:
         error = _error_of_response(self._url, response, self.body or {})
-        # A proxy refuses a transaction that is too large every time.
-        is_too_large = response.status in _TOO_LARGE and isinstance(self._request.span, Sending)
+        # A proxy refuses a request that is too large every time.
+        may_be_too_large = self._request.may_be_too_large or isinstance(self._request.span, Sending)
+        is_too_large = may_be_too_large and response.status in _TOO_LARGE
         if error.code is None and self._request.outlasts_proxy and self._nodes.has_connected and not is_too_large:
             self._nodes.outage.record_failure(self._url, error.args[0])
             return _copy(error, errors.OutcomeUnknownError)

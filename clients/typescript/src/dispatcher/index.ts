@@ -64,7 +64,6 @@ export class Dispatcher {
   #latest = { jobs: [] as Job[], at: -Infinity };
   /** The number of jobs whose settlements the main loop is sending. */
   #settling = 0;
-  #batchMax = BATCH_MAX;
   #pollWaitMs: number;
   #hasDeclared = false;
   #isStopping = false;
@@ -300,7 +299,7 @@ export class Dispatcher {
   }
 
   async #settleBatch(lane: Lane): Promise<void> {
-    const batch = fitIntoRequest(this.#nextBatch(lane, this.#batchMax));
+    const batch = fitIntoRequest(this.#nextBatch(lane, BATCH_MAX));
     if (batch.length === 0) return;
     const wanted = lane === AVAILABLE && this.#canSettleAndReceive() ? this.#wanted() : 0;
     const receive = wanted > 0 ? this.#intake.receiveWithSettlement(wanted) : undefined;
@@ -328,7 +327,6 @@ export class Dispatcher {
   /** The broker also fails a whole request if all its items are of shards that are down. */
   #handleSettleFailure(batch: Job[], error: MortarMQError): void {
     for (const job of batch) job.task.isUnavailable = job.mayBeSettled = true;
-    if (error.status === 413) this.#batchMax = Math.ceil(batch.length / 2);
 
     if (this.#isSettleFailureLogged || outageLogOf(this.#nodes)?.isDown) return;
     this.#isSettleFailureLogged = true;
@@ -347,11 +345,11 @@ export class Dispatcher {
     if (status !== 204 && status !== 404 && status !== 410) {
       this.#options.log.warn(`${job.subject} was not settled as it asked: ${error}`, job.fields);
       if (details.result !== undefined) {
-        job.settlement = { action, result_error: "the broker has refused it" };
+        job.settlement = { action, result_error: "the broker or a proxy has refused it" };
         return true;
       }
       if (Object.keys(details).length > 0) {
-        job.settlement = { action: action === "postpone" ? "nack" : action };
+        job.settlement = { action: action === "postpone" ? "release" : action };
         return true;
       }
     }

@@ -51,14 +51,24 @@ export class WorkRoute {
     this.#standby = standby;
   }
 
-  /** Like `renew`, it makes one attempt, because a repeat would keep the jobs of other tasks waiting. */
-  settle(jobs: Job[], receive: Receive | undefined, signal: AbortSignal): Promise<WorkResponse> {
+  /** Like `renew`, it repeats nothing in an outage, because that would keep the jobs of other tasks waiting. */
+  async settle(jobs: Job[], receive: Receive | undefined, signal: AbortSignal): Promise<WorkResponse> {
     const settle = jobs.map(({ fields, settlement }) => ({
       topic: fields.topic,
       receipt_handle: fields.receipt_handle,
       ...settlement,
     }));
-    return this.#send({ settle, receive }, { signal, isSingleAttempt: true });
+
+    try {
+      return await this.#send({ settle, receive }, { signal, isSingleAttempt: true });
+    } catch (error) {
+      if (!(error instanceof InvalidRequestError)) throw error;
+      const results: Outcome[] = [];
+      // Only a request with nothing else shows that a settlement is invalid, or too large for a proxy.
+      if (jobs.length === 1 && !receive) results.push({ status: error.status ?? 400, error: error.problem });
+      else for (const job of jobs) results.push(...(await this.settle([job], undefined, signal)).results);
+      return { results, jobs: [], errors: [] };
+    }
   }
 
   async renew(jobs: Job[], timeoutMs: number, signal: AbortSignal): Promise<Outcome[]> {

@@ -26,7 +26,7 @@ def perform(execution: Execution, operation: Callable[[], Operation[T]], client:
         nonlocal is_save
         is_save = request.query.get("settle") == "save"
         request.is_abandoned = lambda: execution.was_stopped or not execution.is_running()
-        request.outlasts_proxy = True
+        request.outlasts_proxy = request.may_be_too_large = True
         return client._send(request)
 
     def unstored() -> list[Write] | None:

@@ -198,7 +198,7 @@ class Declarer:
 
     def _request(self, phase: _Phase) -> Request:
         request = Request("POST", "/declarations", body=self._body | {"phase": phase}, headers=worker_headers())
-        request.outlasts_proxy = True
+        request.outlasts_proxy = request.may_be_too_large = True
         request.expected_field = "interval_ms"
         return request
 

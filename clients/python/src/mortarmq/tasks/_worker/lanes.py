@@ -263,12 +263,13 @@ class Lanes:
 
     def _send_settlements(self, batch: list[Attempt], receive: Receive | None) -> Mapping[str, Any]:
         request = work_request([settlement_item(attempt) for attempt in batch], receive)
+        request.may_be_too_large = True
         started_ns = time.time_ns()
         try:
             response = self._send(request)
         except MortarMQError as error:
-            if isinstance(error, InvalidRequestError) and len(batch) > 1:
-                # One invalid item must not keep the others from being settled.
+            if isinstance(error, InvalidRequestError) and (len(batch) > 1 or receive):
+                # Only a request with nothing else shows that a settlement is invalid, or too large for a proxy.
                 return {"results": [self._send_settlements([attempt], None)["results"][0] for attempt in batch]}
             return {"results": [self._result_of(error)] * len(batch)}
 

@@ -168,7 +168,7 @@ def _is_stored(attempt: Attempt, result: Result, now: float) -> bool:
 
 
 def _plainest_form(settlement: Settlement) -> Settlement:
-    """Replaces a settlement that the broker has refused as invalid."""
+    """Replaces a settlement that was refused as invalid or too large."""
     if settlement.action == "ack":
-        return Settlement("ack", "the broker has refused it" if settlement.result else None)
+        return Settlement("ack", "the broker or a proxy has refused it" if settlement.result else None)
     return Settlement("release" if settlement.action == "postpone" else settlement.action)

@@ -44,7 +44,7 @@ def work_request(items: Sequence[str], receive: Receive | None) -> Request:
 
 def write_request(write: Write) -> Request:
     """As a `work_request`, it is not repeated."""
-    return Request("POST", *write, is_abandoned=lambda: True, outlasts_proxy=True)
+    return Request("POST", *write, is_abandoned=lambda: True, outlasts_proxy=True, may_be_too_large=True)
 
 
 def settlement_item(attempt: Attempt) -> str:
