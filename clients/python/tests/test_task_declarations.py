@@ -1,5 +1,6 @@
 """The name of an app, and the declarations that its workers send."""
 
+import itertools
 import logging
 import threading
 from contextlib import closing
@@ -175,6 +176,28 @@ def test_on_dead_misses_no_job_of_a_topic_that_is_created_again(app, script, ser
     until(lambda: "is created again" in caplog.text)
     job = charge.enqueue()
     until(lambda: seen[1:] == [job])
+
+
+def test_on_dead_misses_no_job_of_a_topic_that_is_deleted_during_a_declaration(app, serve, caplog, monkeypatch):
+    seen, jobs, numbers, send = [], [], itertools.count(), app.client._send
+    charge = rejecting(app, seen)
+
+    def intercept(request):
+        if request.path != "/declarations":
+            return send(request)
+        if (number := next(numbers)) == 2:
+            raise UnavailableError("busy")
+
+        response = send(request)
+        if number == 1:
+            app.client.delete_topic("charge")
+            until(lambda: "is created again" in caplog.text)
+            jobs.append(charge.enqueue())
+        return response | {"interval_ms": 20} if number == 0 else response
+
+    monkeypatch.setattr(app.client, "_send", intercept)
+    serve()
+    until(lambda: jobs and seen == jobs)
 
 
 def test_conflict_fails_only_the_start(app, script, serve, caplog):

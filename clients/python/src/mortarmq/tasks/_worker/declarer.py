@@ -108,6 +108,9 @@ class Declarer:
 
     def _declare(self) -> None:
         interval = _RETRY_INTERVAL
+        # The response says nothing of a topic that is deleted meanwhile.
+        with self._monitor:
+            sent = set(self._dispatcher.undeclared)
         if response := self._send():
             errors = response.get("errors", ())
             self._log(response.get("notices", ()), errors)
@@ -116,8 +119,9 @@ class Declarer:
             self._note_forbidden(response.get("notices", ()))
 
             pending = {item["topic"] for item in errors if item["status"] == 404 or is_temporary(item["status"])}
+            refused = pending | (self._with_limits & {item["topic"] for item in errors})
             with self._monitor:
-                self._dispatcher.undeclared &= pending | (self._with_limits & {item["topic"] for item in errors})
+                self._dispatcher.undeclared -= sent - refused
                 self._dispatcher.undeclared |= self._forbidden
             if not pending:
                 self._phase = "run"
