@@ -1,6 +1,7 @@
 """The worker command's processes, signals, health port and resources."""
 
 import os
+import re
 import signal
 import socket
 from contextlib import ExitStack, closing
@@ -11,6 +12,7 @@ import pytest
 from harness import until
 from harness.nodes import Node, free_port, request, running
 
+from .network import Network
 from .sites import Site
 
 
@@ -42,6 +44,18 @@ def test_health_port(site, proxy):
     worker.process.terminate()
     until(lambda: status_of(port, "/readyz") == 503)
     assert status_of(port, "/healthz") == 200, "during the grace period"
+
+
+@pytest.mark.parametrize("size", ["1TB", "1.5tib", "9000000000B"])
+def test_any_unit_of_memory_and_a_free_health_port(language, tmp_path, size):
+    with (
+        closing(Network()) as network,
+        closing(Site(language, tmp_path / "site", network, "", prefix=network.prefix)) as site,
+    ):
+        worker = site.launch(f"--max-memory={size}", "--health-port=0", HOLD_IMPORT="1")
+        until(lambda: site.records.importers(worker.number) or worker.process.poll())
+        (port,) = re.findall(r"answers health checks on port (\d+)", worker.log())
+        assert network.http("GET", "/healthz", port=int(port)).status == 200
 
 
 def test_blocked_child_ends_with_its_killed_parent(site):

@@ -82,7 +82,9 @@ function size(flag: string, text: string | undefined): number | undefined {
   throw new UsageError(`${flag} must be a size with a unit, such as 512MiB or 2GB, not ${JSON.stringify(text)}`);
 }
 
-const UNITS = new Map(Object.entries({ b: 1, kb: 1e3, mb: 1e6, gb: 1e9, kib: 2 ** 10, mib: 2 ** 20, gib: 2 ** 30 }));
+const UNITS = new Map(
+  Object.entries({ b: 1, kb: 1e3, mb: 1e6, gb: 1e9, tb: 1e12, kib: 2 ** 10, mib: 2 ** 20, gib: 2 ** 30, tib: 2 ** 40 }),
+);
 
 const SYNTAX = {
   allowPositionals: true,

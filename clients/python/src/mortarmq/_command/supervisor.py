@@ -117,6 +117,8 @@ class Supervisor:
             self._fail(f"cannot listen on the --health-port {port}: {error}")
         else:
             self._resources.callback(server.socket.close)
+            # A log record would wait until a child has imported the app.
+            print(f"the worker answers health checks on port {server.server_address[1]}", file=sys.stderr)
 
     def _is_alive(self) -> bool:
         return monotonic() < self._ticked_at + _ALIVE_TIMEOUT

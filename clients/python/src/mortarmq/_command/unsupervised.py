@@ -22,7 +22,7 @@ _RESTART_PAUSE = 1.0
 
 def run_unsupervised(arguments: Arguments) -> int:
     """Returns the exit status."""
-    if arguments.max_jobs or arguments.max_memory or arguments.health_port or arguments.dev:
+    if arguments.max_jobs or arguments.max_memory or arguments.health_port is not None or arguments.dev:
         return print_error(UsageError("--dev, --max-jobs, --max-memory and --health-port need Linux or another Unix"))
     return _serve(arguments, None) if arguments.processes == 1 else _run_processes(arguments)
 
