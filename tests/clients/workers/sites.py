@@ -26,7 +26,7 @@ MEMORY_LIMIT = "180MiB"
 
 ENDED = ("done", "dead", "canceled", "dropped")
 _OWN_PREFIXES = ("MORTARMQ_", "PYTEST_", "SENTRY_", "npm_")
-_CLIENTS = Path(os.environ.get("WORKER_CLIENTS") or Path(__file__).parents[3] / "clients").absolute()
+CLIENTS = Path(os.environ.get("WORKER_CLIENTS") or Path(__file__).parents[3] / "clients").absolute()
 
 
 def seeds_in(variable: str) -> range:
@@ -122,7 +122,7 @@ class Site:
         if release:
             shutil.copytree(release / "tests/clients/workers/programs", directory, dirs_exist_ok=True)
 
-        clients = release / "clients" if release else _CLIENTS
+        clients = release / "clients" if release else CLIENTS
         (directory / "node_modules").mkdir()
         (directory / "node_modules/mortarmq").symlink_to(clients / "typescript")
         self.records = Records(directory / "records")

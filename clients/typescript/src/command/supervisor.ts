@@ -49,7 +49,7 @@ export class Supervisor {
       return outcome;
     }
 
-    await this.#serve(children, outcome, START_MIN_MS + START_FACTOR * (performance.now() - startedAt));
+    await this.#serve(children, outcome, Math.max(START_FACTOR * (performance.now() - startedAt), START_MIN_MS));
     return 0;
   }
 
@@ -174,6 +174,6 @@ async function connect({ nodes: settings, tasks, hasOwnTransport }: Hello): Prom
 }
 
 const ARGS = process.argv.slice(2);
-/** A later process may take this long to start, plus a multiple of the time that the first ones took. */
 const START_MIN_MS = 60_000;
-const START_FACTOR = 5;
+/** A later process may take this many times as long to start as the first ones took. */
+const START_FACTOR = 10;

@@ -198,4 +198,5 @@ const INTERRUPTIONS: Record<Interruption, string> = {
 
 /** The longest time between two heartbeats of an event loop that turns. */
 export const HEARTBEAT_MS = 250;
-const BLOCKED_MS = 3 * HEARTBEAT_MS;
+/** An event loop that has not turned for this long is blocked. */
+const BLOCKED_MS = 1000;

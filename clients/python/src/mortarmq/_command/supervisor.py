@@ -42,7 +42,8 @@ from .watchdog import Watchdog
 _EXIT_TIME_MIN = 1.0
 """The time for a child's normal exit, even if the grace period is over."""
 _START_TIMEOUT_MIN = 60.0
-"""A replacement has this time to serve, or ten times what the first child took."""
+_START_FACTOR = 10
+"""A replacement may take this many times as long to serve as the first child took."""
 _MEMORY_INTERVAL = 0.25
 _ALIVE_TIMEOUT = 10.0
 _HEARD_RECENTLY = 0.5
@@ -210,7 +211,7 @@ class Supervisor:
         is_first_hello = self._hello is None
         if is_first_hello:
             self._hello = hello
-            self._start_timeout = max(10 * (now - child.started_at), _START_TIMEOUT_MIN)
+            self._start_timeout = max(_START_FACTOR * (now - child.started_at), _START_TIMEOUT_MIN)
             self._pool.tasks = {task[0]: TaskInfo(*task) for task in hello["tasks"]}
             log.setLevel(hello["log_level"])
             self._log_handler.app_has_handlers = hello["has_log_handlers"]

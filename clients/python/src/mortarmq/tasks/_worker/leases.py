@@ -13,8 +13,8 @@ from .state import Attempt, StopCause
 Result = Mapping[str, Any]
 """The broker's response to one settlement or renewal."""
 
-_BATCH_BYTES_MAX = 768 << 10
-"""A request may have 1 MiB. The rest is for handles and topics."""
+_BATCH_BYTES_MAX = 512 << 10
+"""With the receipt handles and the topics of a receive, a body stays within the 1 MiB that proxies usually allow."""
 
 
 class Leases:
