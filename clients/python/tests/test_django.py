@@ -475,6 +475,7 @@ def test_locked_database_costs_no_attempt(app, payments, serve, caplog, monkeypa
         serve()
         until(lambda: "cannot use the database" in caplog.text)
     assert job.result(30) == 1
+    assert {it.levelname for it in caplog.records if "cannot use the database" in it.getMessage()} == {"ERROR"}
 
 
 def test_outbox_job_commits_with_the_atomic_block(app):

@@ -288,7 +288,7 @@ def test_outage_spends_no_attempt(kind, client, topic, start, tmp_path, caplog):
         run.result()
 
     assert seen == [(1, "released")]
-    assert "cannot use the database" in caplog.text
+    assert {it.levelname for it in caplog.records if "cannot use the database" in it.getMessage()} == {"ERROR"}
 
 
 @only_postgres

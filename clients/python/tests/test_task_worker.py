@@ -257,6 +257,17 @@ def test_async_job_has_not_stopped_while_its_thread_runs(app, serve, gate, caplo
         job.result(30)
 
 
+@pytest.mark.parametrize(("max_attempts", "level"), [(2, "ERROR"), (1, "WARNING")], ids=["retried", "dying"])
+def test_stuck_job_is_an_error_unless_its_death_will_be(app, serve, gate, caplog, max_attempts, level):
+    async def offload():
+        await asyncio.to_thread(gate.wait)
+
+    app.task(offload, timeout=1, max_attempts=max_attempts).enqueue()
+    serve()
+    assert until(lambda: [it.levelname for it in caplog.records if "has not stopped" in it.getMessage()]) == [level]
+    gate.set()
+
+
 def test_run_fails_if_stuck_jobs_hold_every_slot(app, serve, gate):
     job = app.task(lambda: gate.wait(), name="stuck", timeout=0.1).enqueue()
     with pytest.raises(RuntimeError, match=f"has not stopped: {job.id} of stuck"):

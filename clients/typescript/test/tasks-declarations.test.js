@@ -136,13 +136,12 @@ test("a shard that is down delays no job, and its problem is logged once", async
   const app = new App(own);
   const job = await app.task(name, () => "done").enqueue();
 
-  const { log, stop } = await work(t, app);
+  const { records, stop } = await work(t, app);
   assert.equal(await job.result(), "done");
   await until(() => phases().startsWith("start start start run run run"));
   await stop();
-  for (const text of ["a lasting notice", "no leader", "refused later"]) {
-    assert.equal(log.filter((line) => line.endsWith(text)).length, 1, text);
-  }
+  const levels = (text) => records.filter(({ message }) => message.endsWith(text)).map(({ level }) => level);
+  assert.deepEqual(["a lasting notice", "no leader", "refused later"].map(levels), [["warn"], ["warn"], ["error"]]);
 });
 
 test("the command declares while its only process is blocked", async (t) => {

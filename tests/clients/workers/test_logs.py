@@ -2,6 +2,7 @@
 
 import os
 import signal
+from functools import partial
 
 import pytest
 
@@ -73,3 +74,27 @@ def test_crash_of_the_only_process_reaches_the_logger(site, worker):
 
     until(lambda: logged(site, "ended with status 3, and is replaced") and logged(site, held))
     assert "ended with" not in worker.log()
+
+
+def test_result_that_is_too_large_is_an_error(site, worker):
+    job = site.enqueue("oversized", "work")
+    (line,) = until(lambda: logged(site, "has run, but"))
+    assert (line["job"], line["is_error"]) == (job, True)
+
+
+def test_result_that_a_proxy_refuses_is_an_error(site, proxy, worker):
+    proxy.inspect = lambda data: 413 if b'"result":' in data else None
+    job = site.enqueue("plain", "work")
+    (line,) = until(lambda: logged(site, "413"))
+    assert (line["job"], line["is_error"]) == (job, True)
+
+
+def test_crash_without_a_job_and_failed_start_are_errors(site, worker):
+    run = site.wait_for_start(job := site.enqueue("plain", "work"))
+    site.wait_for_end(job)
+    (site.directory / "exit-at-import").touch()
+    os.kill(run.pid, signal.SIGKILL)
+
+    for text in ("and is replaced", "status 3 before it"):
+        (line,) = until(partial(logged, site, text))
+        assert line["is_error"], line

@@ -150,7 +150,7 @@ class _BaseWorker(Generic[C, R]):
         if message.lease_lost:
             return RELEASE
         if is_outage(error):
-            log.warning("%s/%s: cannot use the database, and will keep trying: %s", message.topic, message.group, error)
+            log.error("%s/%s: cannot use the database, and will keep trying: %s", message.topic, message.group, error)
             return RELEASE
         if isinstance(error, SetupError):
             return self._stop_and_release(error)

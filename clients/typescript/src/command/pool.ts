@@ -322,7 +322,9 @@ export class ProcessPool implements Pool {
     const crash = `ended with ${ending.text}${lastWords?.problem ? `: ${lastWords.problem}` : ""}`;
     if (state !== "ending") {
       const outlook = state === "serving" && !this.#isStopping ? ", and is replaced" : "";
-      log.warn(`mortarmq-worker: process ${child.pid} ended with ${ending.text}${outlook}`);
+      // If a job is at fault, its death is the error.
+      const level = process.started.length > 0 ? "warn" : "error";
+      log[level](`mortarmq-worker: process ${child.pid} ended with ${ending.text}${outlook}`);
       if (lastWords?.fields && !process.jobs.has(lastWords.serial ?? 0)) {
         const problem = "had started the code that ended that process; is an await missing?";
         log.warn(`${subjectOf(lastWords.fields)} ${problem}`, lastWords.fields);
@@ -343,12 +345,13 @@ export class ProcessPool implements Pool {
     else if (suspect) process.requeue(suspect);
     if (this.#isStopping) return;
 
-    log.warn(`mortarmq-worker: process ${process.child.pid} ended with ${text} before it could serve`);
     this.#pausedUntil = now + RESTART_PAUSE_MS;
 
     // Another process may hold something that the app needs, such as a port, and one that is on its way out frees it.
     const leaving = this.#count(({ state }) => state === "retired" || state === "ending");
     const mayBeCrowdedOut = (suspect && !this.#isCrowded) || leaving > 0;
+    const level = mayBeCrowdedOut ? "warn" : "error";
+    log[level](`mortarmq-worker: process ${process.child.pid} ended with ${text} before it could serve`);
     this.#isCrowded ||= suspect !== undefined;
     if (mayBeCrowdedOut || ++this.#failures < FAILURES_MAX) return;
     stop({ error: new WorkerError(`${FAILURES_MAX} processes in a row could not start`) });

@@ -217,11 +217,14 @@ export class Declarer {
     // A missing topic is logged when it is created again.
     const refusals = errors.filter(({ topic, status }) => status !== 404 && isNew(`${topic} ${status}`));
     log.warnOfTopics(
-      refusals.map(({ topic, error = "" }) => ({
+      refusals.filter(isTemporary).map(({ topic, error = "" }) => ({
         topic,
         problem: `cannot declare the task, and will keep trying: ${error}`,
       })),
     );
+    for (const { topic, error = "" } of refusals.filter((refusal) => !isTemporary(refusal))) {
+      log.error(`mortarmq ${topic}: cannot declare the task: ${error}`);
+    }
   }
 
   #errorOf(refusal: Refusal): MortarMQError {

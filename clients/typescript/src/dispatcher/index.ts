@@ -343,7 +343,8 @@ export class Dispatcher {
     if (details.pause) this.#jobs.confirmPause(job, performance.now());
 
     if (status !== 204 && status !== 404 && status !== 410) {
-      this.#options.log.warn(`${job.subject} was not settled as it asked: ${error}`, job.fields);
+      const level = details.result === undefined ? "warn" : "error";
+      this.#options.log[level](`${job.subject} was not settled as it asked: ${error}`, job.fields);
       if (details.result !== undefined) {
         job.settlement = { action, result_error: "the broker or a proxy has refused it" };
         return true;

@@ -15,7 +15,7 @@ export function settleResult(job: JobFields, result: unknown, log: Log): Settlem
     return { action: "ack", result: storable(result) };
   } catch (error) {
     const problem = describeSafely(() => (isError(error) ? error.message : String(error)));
-    log.warn(`${subjectOf(job)} has run, but its result is not stored: ${problem}`, job);
+    log.error(`${subjectOf(job)} has run, but its result is not stored: ${problem}`, job);
     return { action: "ack", result_error: problem };
   }
 }

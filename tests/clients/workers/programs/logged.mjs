@@ -18,6 +18,12 @@ const writer = (isError) => (message, error, job) => {
   }
 };
 
+if (existsSync("exit-at-import")) {
+  rmSync("exit-at-import");
+  process.exit(3);
+}
+
 export const app = new App({ logger: { info: writer(false), warn: writer(false), error: writer(true) } });
 declare("plain", { maxAttempts: 3 }, app);
 declare("once", { maxAttempts: 1 }, app);
+app.task("oversized", () => "x".repeat(70_000));

@@ -20,5 +20,14 @@ class Recorder(logging.Handler):
             signal.raise_signal(signal.SIGKILL)
 
 
+if os.path.exists("exit-at-import"):
+    os.remove("exit-at-import")
+    os._exit(3)
+
 logging.root.addHandler(Recorder())
 declare("once", max_attempts=1)
+
+
+@app.task
+def oversized(does: str) -> str:
+    return "x" * 70_000

@@ -131,7 +131,7 @@ class Outcomes:
             if isinstance(error, Suspension):
                 return error.settlement()
             if is_outage(error):
-                execution.log.warning("cannot use the database, and will keep trying: %s", error)
+                execution.log.error("cannot use the database, and will keep trying: %s", error)
                 return RELEASE
             if isinstance(error, SetupError):
                 self._fail(error)

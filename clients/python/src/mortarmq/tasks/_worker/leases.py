@@ -104,7 +104,8 @@ class Leases:
             if settlement.action == "ack" and not (result.get("acked") or result.get("canceled")):
                 attempt.log.warning("lost its lease before its ack, so it may run again")
         elif result["status"] != 204:
-            attempt.log.warning("cannot be settled with %s: %s", settlement.action, result.get("error"))
+            write = attempt.log.warning if settlement.result is None else attempt.log.error
+            write("cannot be settled with %s: %s", settlement.action, result.get("error"))
             if result["status"] in (400, 413) and (plain := _plainest_form(settlement)) != settlement:
                 self.settle(attempt, plain)
                 return

@@ -83,7 +83,10 @@ class LocalDispatcher(Dispatcher):
             self._send(self.runner, [self._isolated], now)
 
     def _handle_stuck(self, attempt: Attempt, runner: RunnerState, now: float) -> None:
-        attempt.log.warning(
+        # A job that is about to die gets its one error when it has stopped.
+        is_dying = attempt.stop_cause == "timeout" and attempt.message.get("last_attempt")
+        write = attempt.log.warning if is_dying or attempt.stop_cause == "grace" else attempt.log.error
+        write(
             "has not stopped, and keeps its slot and its lease until it does; "
             "only `python -m mortarmq worker` can end such a job"
         )
