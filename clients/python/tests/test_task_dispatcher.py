@@ -7,7 +7,20 @@ import pytest
 from mortarmq._command.arguments import Arguments
 from mortarmq._command.pool import Pool
 from mortarmq.tasks._worker.local import LocalDispatcher
-from mortarmq.tasks._worker.protocol import ACK, STOPPED, Settlement, TaskInfo
+from mortarmq.tasks._worker.protocol import (
+    ACK,
+    STOPPED,
+    Finished,
+    Heartbeat,
+    Interrupting,
+    Resume,
+    Resuming,
+    Settlement,
+    Start,
+    Started,
+    TaskInfo,
+    Waiting,
+)
 
 TASKS = [TaskInfo("plain", None, False), TaskInfo("timed", 2, False), TaskInfo("async", 2, True)]
 GRACE = 10
@@ -43,18 +56,18 @@ class Driver:
 
     def start(self, name):
         attempt = self.attempts[name]
-        self.dispatcher.handle(attempt.runner, ("started", [attempt.number]), self.now)
+        self.dispatcher.handle(attempt.runner, Started([attempt.number]), self.now)
 
     def report(self, event, name, *more):
         attempt = self.attempts[name]
-        self.dispatcher.handle(attempt.runner, (event, attempt.number, *more), self.now)
+        self.dispatcher.handle(attempt.runner, event(attempt.number, *more), self.now)
 
     def advance(self, seconds, *, is_blocked=False, loop_holder=None):
         for step in range(1, int(seconds * 4) + 1):
             self.now += 0.25
             loop = (step / 4, self.attempts[loop_holder].number) if loop_holder else (0, None)
             for runner in () if is_blocked else self.dispatcher.runners:
-                self.dispatcher.handle(runner, ("heartbeat", *loop), self.now)
+                self.dispatcher.handle(runner, Heartbeat(*loop), self.now)
             self.dispatcher.tick(self.now)
 
     def settled(self):
@@ -80,24 +93,22 @@ def test_receives_never_ask_for_more_than_the_free_slots(pool):
 
 def test_resuming_job_gets_a_slot_before_a_new_one(pool):
     pool.receive("plain", "parent", "b", "c")
-    pool.report("waiting", "parent")
+    pool.report(Waiting, "parent")
     pool.receive("plain", "child")
-    pool.report("resuming", "parent")
-    assert pool.commands[-1][0] == "run"
+    pool.report(Resuming, "parent")
+    assert isinstance(pool.commands[-1], Start)
 
-    pool.report("finished", "child", ACK)
-    assert (pool.commands[-1], pool.dispatcher.begin_receive(pool.now)) == (
-        ("resume", pool.attempts["parent"].number),
-        None,
-    )
+    pool.report(Finished, "child", ACK)
+    assert (type(pool.commands[-1]), pool.commands[-1].number) == (Resume, pool.attempts["parent"].number)
+    assert pool.dispatcher.begin_receive(pool.now) is None
 
 
 @pytest.mark.parametrize(("poll_wait", "settled"), [(None, {}), (1, {"new": "release"})], ids=["settlement", "poll"])
 def test_resuming_job_takes_a_slot_only_from_a_receive_that_waits(pool, poll_wait, settled):
     pool.receive("plain", "parent", "b", "c")
-    pool.report("waiting", "parent")
+    pool.report(Waiting, "parent")
     receive = pool.dispatcher.begin_receive(pool.now, poll_wait)
-    pool.report("resuming", "parent")
+    pool.report(Resuming, "parent")
     pool.dispatcher.accept(receive, [{"id": "new", "topic": "plain", "lease_ms": 1000}], pool.now)
     assert (pool.settled(), pool.attempts["parent"].has_slot) == (settled, bool(settled))
 
@@ -130,7 +141,7 @@ def test_stuck_job_is_killed_after_its_neighbors(pool):
     pool.receive("plain", "quick", "slow")
     runner = pool.attempts["stuck"].runner
     pool.advance(3)
-    pool.report("finished", "quick", ACK)
+    pool.report(Finished, "quick", ACK)
     assert (runner.is_retired, pool.dispatcher.must_kill(runner, pool.now)) == (True, False)
 
     pool.advance(GRACE)
@@ -145,8 +156,8 @@ def test_neighbor_of_a_job_that_has_stopped_runs_to_its_end(pool, seconds):
     pool.receive("plain", "long")
     runner = pool.attempts["slow"].runner
     pool.advance(seconds)
-    pool.dispatcher.handle(runner, ("interrupting",), pool.now)
-    pool.report("finished", "slow", STOPPED)
+    pool.dispatcher.handle(runner, Interrupting(), pool.now)
+    pool.report(Finished, "slow", STOPPED)
 
     pool.advance(2 * GRACE)
     assert (runner.is_retired, pool.dispatcher.must_kill(runner, pool.now)) == (True, False)
@@ -155,9 +166,9 @@ def test_neighbor_of_a_job_that_has_stopped_runs_to_its_end(pool, seconds):
 def test_failure_during_a_stop_costs_no_attempt(pool):
     pool.receive("plain", "failed", "delayed", "rejected")
     pool.dispatcher.stop(pool.now)
-    pool.report("finished", "failed", Settlement("nack", "error"))
-    pool.report("finished", "delayed", Settlement("nack", "Retry", 60_000))
-    pool.report("finished", "rejected", Settlement("dead", "Reject"))
+    pool.report(Finished, "failed", Settlement("nack", "error"))
+    pool.report(Finished, "delayed", Settlement("nack", "Retry", 60_000))
+    pool.report(Finished, "rejected", Settlement("dead", "Reject"))
     assert pool.settled() == {"failed": "release", "delayed": "postpone", "rejected": "dead"}
 
 
@@ -165,7 +176,7 @@ def test_timeout_in_a_blocked_process_charges_no_neighbor(pool):
     pool.receive("timed", "a", "b")
     pool.advance(2.5, is_blocked=True)
     for name in "ab":
-        pool.report("finished", name, STOPPED)
+        pool.report(Finished, name, STOPPED)
     assert pool.settled() == {"a": "release", "b": "release"}
 
 
@@ -175,7 +186,7 @@ def test_blocked_loop_charges_only_its_holder(pool):
     assert pool.dispatcher.begin_receive(pool.now).topics == ["plain", "timed"]
 
     for name in ("holder", "neighbor"):
-        pool.report("finished", name, STOPPED)
+        pool.report(Finished, name, STOPPED)
     assert pool.settled() == {"holder": "nack", "neighbor": "release"}
 
 
@@ -206,7 +217,7 @@ def test_waiting_jobs_keep_a_bounded_number_of_processes():
     for number in range(8):
         pool.start_runners()
         pool.receive("plain", str(number))
-        pool.report("waiting", str(number))
+        pool.report(Waiting, str(number))
 
     pool.start_runners()
     assert pool.dispatcher.begin_receive(pool.now).topics == ["timed", "async"]
@@ -217,7 +228,7 @@ def test_suspect_runs_alone_in_one_process():
     local.start_runners()
     local.receive("plain", "other")
     local.receive("plain", "suspect", "second", isolated=True)
-    local.report("finished", "other", ACK)
+    local.report(Finished, "other", ACK)
     assert (local.attempts["suspect"].runner, local.dispatcher.begin_receive(local.now)) == (None, None)
 
     assert local.settled() == {"second": "release", "other": "ack"}
@@ -229,10 +240,10 @@ def test_failing_task_is_settled_apart_from_the_others(pool):
     leases = pool.dispatcher.leases
     pool.receive("plain", "a", "b")
     pool.receive("timed", "other")
-    pool.report("finished", "a", ACK)
+    pool.report(Finished, "a", ACK)
     (first,) = leases.take(leases.settlements)
     for name in ("b", "other"):
-        pool.report("finished", name, ACK)
+        pool.report(Finished, name, ACK)
 
     leases.record_settlement(first, {"status": 503}, 0)
     assert ({attempt.id for attempt in leases.retries}, pool.settled()) == ({"a", "b"}, {"other": "ack"})
@@ -241,7 +252,7 @@ def test_failing_task_is_settled_apart_from_the_others(pool):
 def test_invalid_settlement_is_repeated_in_a_plainer_form(pool):
     leases = pool.dispatcher.leases
     pool.receive("plain", "a")
-    pool.report("finished", "a", Settlement("ack", result="1"))
+    pool.report(Finished, "a", Settlement("ack", result="1"))
 
     sent = []
     for attempt in itertools.chain.from_iterable(iter(lambda: leases.take(leases.settlements), [])):
@@ -255,7 +266,7 @@ def test_pause_holds_back_its_task_until_the_broker_has_it(pool):
     dispatcher = pool.dispatcher
     pool.receive("plain", "throttled")
     poll = dispatcher.begin_receive(0, poll_wait=1)
-    pool.report("finished", "throttled", tuple(Settlement("postpone", delay_ms=5000, pauses_task=True)))
+    pool.report(Finished, "throttled", tuple(Settlement("postpone", delay_ms=5000, pauses_task=True)))
 
     during = dispatcher.begin_receive(0)
     assert during.topics == ["timed", "async"]

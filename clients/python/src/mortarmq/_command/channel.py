@@ -1,18 +1,14 @@
-"""The connection between the supervisor and one child.
-
-It carries the commands and events of a runner, and these messages:
-
-- to the supervisor, `("hello", JSON)` once the child serves, `("logged",)` to answer the oldest `log`, and
-  `("failed", TEXT)` to stop the command;
-- to the child, `("log", FIELDS)` and `("settled", FIELDS)` for its `Telemetry`, and `("exit",)` after its last job.
-"""
+"""The connection between the supervisor and one child, and its messages beside the commands and events of a runner."""
 
 import marshal
 import socket
 import struct
 import threading
 from contextlib import suppress
-from typing import Any, TypedDict
+from typing import Any, NamedTuple, TypedDict, get_args
+
+from ..tasks._worker.protocol import Command, Event
+from ..tasks._worker.requests import Settled
 
 CHILD_VARIABLE = "MORTARMQ_WORKER_CHILD"
 """Marks a process as a child. Its value is the JSON of its `Orders`."""
@@ -29,7 +25,7 @@ class Orders(TypedDict):
     is_relay: bool
 
 
-class Hello(TypedDict):
+class Settings(TypedDict):
     """All that the supervisor learns of the app."""
 
     tasks: list[tuple[str, float | None, bool, bool]]
@@ -44,6 +40,38 @@ class Hello(TypedDict):
     has_log_handlers: bool
     has_stop_hooks: bool
     has_tracing: bool
+
+
+class Hello(NamedTuple):
+    """The child serves."""
+
+    settings: str
+    """The JSON of its `Settings`."""
+
+
+class Logged(NamedTuple):
+    """Answers the oldest `Log`."""
+
+
+class Failed(NamedTuple):
+    """Stops the command."""
+
+    problem: str
+
+
+class Log(NamedTuple):
+    """Has the child emit one of the supervisor's records."""
+
+    fields: dict[str, Any]
+
+
+class Exit(NamedTuple):
+    """Follows the child's last job."""
+
+
+ChildMessage = Event | Hello | Logged | Failed
+ParentMessage = Command | Log | Settled | Exit
+_KINDS = {kind.__name__: kind for kind in get_args(ChildMessage | ParentMessage)}
 
 
 class Channel:
@@ -63,9 +91,9 @@ class Channel:
     def has_unsent(self) -> bool:
         return bool(self._unsent)
 
-    def send(self, *messages: tuple[Any, ...]) -> None:
+    def send(self, *messages: ChildMessage | ParentMessage) -> None:
         """Raises `OSError` if the other process has ended."""
-        data = marshal.dumps(messages)
+        data = marshal.dumps([(type(message).__name__, tuple(message)) for message in messages])
         with self._lock:
             self._unsent += _LENGTH.pack(len(data)) + data
             self.flush()
@@ -92,7 +120,9 @@ class Channel:
             end = body + _LENGTH.unpack_from(self._received, start)[0]
             if end > len(self._received):
                 break
-            messages += marshal.loads(self._received[body:end])
+            for name, fields in marshal.loads(self._received[body:end]):
+                # The constructor of a named tuple is written in Python, and would slow down each job.
+                messages.append(tuple.__new__(_KINDS[name], fields))
             start = end
         del self._received[:start]
         return messages

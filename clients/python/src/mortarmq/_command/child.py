@@ -15,7 +15,7 @@ import traceback
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from types import FunctionType
-from typing import Any, NoReturn
+from typing import NoReturn
 
 from .._consumer.signals import STOP_SIGNALS, reset_in_children
 from ..client import Client
@@ -30,8 +30,9 @@ from ..tasks._runner.programs import track_programs
 from ..tasks._runner.runner import Runner
 from ..tasks._waiting import Wait
 from ..tasks._worker.protocol import TaskInfo
+from ..tasks._worker.requests import Settled
 from .arguments import Arguments, UsageError
-from .channel import Channel, Hello, Orders
+from .channel import Channel, ChildMessage, Exit, Failed, Hello, Log, Orders, Settings
 from .dev import check_address
 from .logs import configure_child_logging
 from .relay import serve_relay
@@ -81,14 +82,14 @@ def print_error(error: Exception) -> int:
 
 
 def _serve(app: App, arguments: Arguments, tasks: Sequence[Definition], channel: Channel, orders: Orders) -> None:
-    def report(*messages: tuple[Any, ...]) -> None:
+    def report(*messages: ChildMessage) -> None:
         try:
             channel.send(*messages)
         except OSError:
             _exit_now()
 
     def fail(error: BaseException) -> None:
-        report(("failed", str(error) if isinstance(error, MortarMQError) else summarize(error)))
+        report(Failed(str(error) if isinstance(error, MortarMQError) else summarize(error)))
 
     client = app.client
     configure_child_logging()
@@ -102,14 +103,14 @@ def _serve(app: App, arguments: Arguments, tasks: Sequence[Definition], channel:
     client._nodes.has_connected = True
     runner.hooks.start()
     _django.start_senders()
-    hello = _hello(
+    settings = _settings(
         client,
         runner.served,
         declaration,
         has_log_handlers=configure_child_logging(),
         has_stop_hooks=bool(app._registry.stop_hooks),
     )
-    report(("hello", json.dumps(hello)))
+    report(Hello(json.dumps(settings)))
     Wait.warns_outside_jobs = True
     telemetry = Telemetry(client, report)
 
@@ -149,9 +150,9 @@ def _follow_commands(runner: Runner, telemetry: Telemetry, channel: Channel) -> 
             continue
 
         for command in channel.receive():
-            if command[0] == "exit":
+            if isinstance(command, Exit):
                 return
-            if command[0] in ("log", "settled"):
+            if isinstance(command, (Log, Settled)):
                 telemetry.add(command)
             else:
                 runner.handle(command)
@@ -164,13 +165,13 @@ def _exit_now() -> NoReturn:
     os._exit(1)
 
 
-def _hello(
+def _settings(
     client: Client, tasks: Sequence[TaskInfo], declaration: Declaration, *, has_log_handlers: bool, has_stop_hooks: bool
-) -> Hello:
+) -> Settings:
     nodes = client._nodes
     uses_tls = any(url.startswith("https:") for url in nodes.urls)
     ca = nodes.tls_ca if uses_tls else None
-    return Hello(
+    return Settings(
         tasks=list(tasks),
         declaration=declaration,
         urls=nodes.urls,

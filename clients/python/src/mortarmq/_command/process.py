@@ -10,12 +10,11 @@ import sys
 from collections import deque
 from collections.abc import Sequence
 from contextlib import suppress
-from typing import Any
 
 from .._consumer.signals import STOP_SIGNALS
 from ..tasks._worker.clock import monotonic
 from ..tasks._worker.state import RunnerState
-from .channel import CHILD_VARIABLE, Channel, Orders
+from .channel import CHILD_VARIABLE, Channel, Log, Orders, ParentMessage
 from .logs import fields_of
 
 
@@ -52,14 +51,14 @@ class Child:
     def is_serving(self) -> bool:
         return self.runner.send is not None and self.channel.is_open and not self.is_ending
 
-    def send(self, message: tuple[Any, ...]) -> None:
+    def send(self, message: ParentMessage) -> None:
         # The supervisor learns from the exit status that the child has ended.
         with suppress(OSError):
             self.channel.send(message)
 
     def log(self, record: logging.LogRecord) -> None:
         self.unlogged.append(record)
-        self.send(("log", fields_of(record)))
+        self.send(Log(fields_of(record)))
 
     def kill(self) -> None:
         self.is_killed = True

@@ -11,7 +11,6 @@ import sys
 import threading
 import time
 from contextlib import ExitStack
-from typing import Any
 
 from .._consumer.signals import STOP_SIGNALS
 from .._fork import PerProcess
@@ -29,7 +28,7 @@ from ..tasks._worker.state import RunnerState
 from ..tasks.worker import log_start, log_stop
 from . import relay
 from .arguments import Arguments
-from .channel import Hello
+from .channel import ChildMessage, Exit, Failed, Hello, Logged, Settings
 from .health import HealthServer
 from .inbox import Inbox
 from .logs import ForwardingHandler
@@ -67,7 +66,7 @@ class Supervisor:
         self._pool = Pool(arguments)
         self._lanes: Lanes | None = None
         """`None` until the first hello."""
-        self._hello: Hello | None = None
+        self._settings: Settings | None = None
         self._has_declared = False
         self._log_handler = ForwardingHandler(self._forward_record)
         self._children: list[Child] = []
@@ -128,13 +127,13 @@ class Supervisor:
         is_serving = any(child.is_serving for child in self._children) and not self._pool.is_stopping
         return is_serving and not self._is_signaled and self._lanes is not None and self._lanes.is_reachable()
 
-    def _handle(self, child: Child, message: Any) -> None:
-        if message[0] == "hello":
-            self._record_hello(child, json.loads(message[1]), monotonic())
-        elif message[0] == "logged":
+    def _handle(self, child: Child, message: ChildMessage) -> None:
+        if isinstance(message, Hello):
+            self._record_hello(child, json.loads(message.settings), monotonic())
+        elif isinstance(message, Logged):
             child.unlogged.popleft()
-        elif message[0] == "failed":
-            self._fail(message[1])
+        elif isinstance(message, Failed):
+            self._fail(message.problem)
         else:
             self._pool.handle(child.runner, message, monotonic())
 
@@ -199,7 +198,7 @@ class Supervisor:
                 self._record_start_failure(f"cannot be started: {error}", now)
                 return
 
-    def _record_hello(self, child: Child, hello: Hello, now: float) -> None:
+    def _record_hello(self, child: Child, settings: Settings, now: float) -> None:
         if child.is_killed or self._pool.is_stopping:
             return
 
@@ -208,20 +207,22 @@ class Supervisor:
         if self._is_too_large_for_a_job(child):
             return
 
-        is_first_hello = self._hello is None
+        is_first_hello = self._settings is None
         if is_first_hello:
-            self._hello = hello
+            self._settings = settings
             self._start_timeout = max(_START_FACTOR * (now - child.started_at), _START_TIMEOUT_MIN)
-            self._pool.tasks = {task[0]: TaskInfo(*task) for task in hello["tasks"]}
-            log.setLevel(hello["log_level"])
-            self._log_handler.app_has_handlers = hello["has_log_handlers"]
+            self._pool.tasks = {task[0]: TaskInfo(*task) for task in settings["tasks"]}
+            log.setLevel(settings["log_level"])
+            self._log_handler.app_has_handlers = settings["has_log_handlers"]
         self._pool.begin_serving(child.runner, now)
 
         if self._has_declared and self._arguments.processes > 1 and not child.runner.is_isolated:
             self._log_start(child.runner.pid)
         if is_first_hello and not self._is_signaled:
-            self._lanes = Lanes(self._connect(hello), self._pool, self._monitor, hello["declaration"], self._inbox)
-            self._lanes.on_settled = self._forward_spans if hello["has_tracing"] else None
+            self._lanes = Lanes(
+                self._connect(settings), self._pool, self._monitor, settings["declaration"], self._inbox
+            )
+            self._lanes.on_settled = self._forward_spans if settings["has_tracing"] else None
             # The first declaration can take as long as an outage, in which the children still need supervision.
             threading.Thread(target=self._start_lanes, args=(self._lanes,), name="mortarmq", daemon=True).start()
 
@@ -238,16 +239,16 @@ class Supervisor:
             lanes.fail(error)
 
     def _log_start(self, pid: int) -> None:
-        assert self._hello is not None
-        log_start(pid, self._hello["urls"], self._arguments.concurrency, self._pool.tasks.values())
+        assert self._settings is not None
+        log_start(pid, self._settings["urls"], self._arguments.concurrency, self._pool.tasks.values())
 
-    def _connect(self, hello: Hello) -> Client:
-        client = Client(hello["urls"], token="", tls_ca=hello["tls_ca"] or "", timeout=hello["timeout"])
-        client._nodes.headers = hello["headers"]
+    def _connect(self, settings: Settings) -> Client:
+        client = Client(settings["urls"], token="", tls_ca=settings["tls_ca"] or "", timeout=settings["timeout"])
+        client._nodes.headers = settings["headers"]
         client._nodes.has_connected = True
         self._resources.enter_context(client._nodes.outage.enabled())
 
-        if hello["needs_relay"]:
+        if settings["needs_relay"]:
             own, others = zip(*(socket.socketpair() for _ in range(relay.CONNECTIONS)), strict=True)
             self._relay = start_process(others, None, is_relay=True)
             transport = relay.RelayTransport(own)
@@ -292,18 +293,18 @@ class Supervisor:
             child.kill()
         elif runner.is_retired and not runner.attempts and not child.is_ending and not self._awaits_broker(runner):
             child.exit_by = now + max(self._exit_time(now), _EXIT_TIME_MIN)
-            child.send(("exit",))
+            child.send(Exit())
 
     def _exit_time(self, now: float) -> float:
         """Stop hooks get a grace period of their own, because a job may have used up the first."""
-        if self._hello and self._hello["has_stop_hooks"]:
+        if self._settings and self._settings["has_stop_hooks"]:
             return self._arguments.grace
         return min(self._arguments.grace, self._pool.grace_ends_at - now)
 
     def _awaits_broker(self, runner: RunnerState) -> bool:
         """Whether its process may be the only one that can record, log or announce its last settlements."""
         leases = self._pool.leases
-        has_tracing = self._hello is not None and self._hello["has_tracing"]
+        has_tracing = self._settings is not None and self._settings["has_tracing"]
         awaited = (it for it in leases.held if has_tracing or it.fatal_error is not None or it.task.announces)
         return not leases.failing_tasks and any(it.runner is runner for it in awaited)
 
@@ -363,7 +364,7 @@ class Supervisor:
 
     def _forward_spans(self, settled: Settled) -> None:
         if child := self._emitter():
-            child.send(("settled", tuple(settled)))
+            child.send(settled)
 
     def _forward_record(self, record: logging.LogRecord) -> bool:
         if child := self._emitter():

@@ -5,11 +5,11 @@ import queue
 import threading
 import traceback
 from collections.abc import Callable
-from typing import Any
 
 from ..client import Client
 from ..message import log
 from ..tasks._worker.requests import Settled, record_spans
+from .channel import Log, Logged
 
 _BACKLOG_MAX = 10_000
 
@@ -17,18 +17,18 @@ _BACKLOG_MAX = 10_000
 class Telemetry:
     """Has a thread of its own, because the app's handlers may be slow or fail, and the child must still respond."""
 
-    def __init__(self, client: Client, report: Callable[[tuple[Any, ...]], None]) -> None:
+    def __init__(self, client: Client, report: Callable[[Logged], None]) -> None:
         self._client = client
         self._report = report
-        self._messages: queue.Queue[tuple[Any, ...]] = queue.Queue(_BACKLOG_MAX)
+        self._messages: queue.Queue[Log | Settled] = queue.Queue(_BACKLOG_MAX)
         threading.Thread(target=self._emit_all, name="mortarmq", daemon=True).start()
 
-    def add(self, message: tuple[Any, ...]) -> None:
+    def add(self, message: Log | Settled) -> None:
         try:
             self._messages.put_nowait(message)
         except queue.Full:
-            if message[0] == "log":
-                self._report(("logged",))
+            if isinstance(message, Log):
+                self._report(Logged())
 
     def flush(self) -> None:
         """The supervisor limits the time of a child's exit."""
@@ -36,14 +36,14 @@ class Telemetry:
 
     def _emit_all(self) -> None:
         while True:
-            kind, content = self._messages.get()
+            message = self._messages.get()
             try:
-                if kind == "log":
+                if isinstance(message, Log):
                     # The report comes first, or a crash during a handler would repeat the record.
-                    self._report(("logged",))
-                    log.handle(logging.makeLogRecord(content))
+                    self._report(Logged())
+                    log.handle(logging.makeLogRecord(message.fields))
                 else:
-                    record_spans(self._client, Settled(*content))
+                    record_spans(self._client, message)
             except BaseException:
                 traceback.print_exc()
             finally:

@@ -9,7 +9,7 @@ from concurrent.futures import CancelledError
 from contextlib import suppress
 
 from .._worker.clock import monotonic
-from .._worker.protocol import Write
+from .._worker.protocol import Answered, Unanswered, Write
 from .execution import Execution
 
 _SLOW_AFTER = 1.0
@@ -50,7 +50,7 @@ class BrokerWait:
             self._reclaim_slot()
         # The copy of a stopped job stays with the dispatcher, because a repeated write changes nothing.
         if self._reported is not None and not execution.was_stopped:
-            execution._report(("answered", execution.number, id(self)))
+            execution._report(Answered(execution.number, id(self)))
 
     def report_if_slow(self) -> None:
         limit = min(_SLOW_AFTER, (self.execution.routine.info.timeout or 2 * _SLOW_AFTER) / 2)
@@ -64,7 +64,7 @@ class BrokerWait:
                 return
 
             self._reported = writes
-            execution._report(("unanswered", execution.number, id(self), self._began_at, writes))
+            execution._report(Unanswered(execution.number, id(self), self._began_at, writes))
             if not self._has_given_up_slot and not execution.was_stopped:
                 self._has_given_up_slot = True
                 execution.begin_wait()

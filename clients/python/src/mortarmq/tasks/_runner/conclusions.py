@@ -13,7 +13,7 @@ from ..._fork import ExitInChild
 from .._definition import Definition
 from .._failure import summarize
 from .._worker.logs import JobLog
-from .._worker.protocol import Conclusion, Report, Settlement
+from .._worker.protocol import Concluded, Concluding, Conclusion, Report, Settlement
 from .execution import Execution
 
 _THREADS_MAX = 32
@@ -43,7 +43,7 @@ class Conclusions:
     def run(self, number: int, conclusion: Conclusion) -> None:
         """The attempt may have run in another process, which has ended."""
         # This report comes first, or a crash in the app's code would have the dispatcher repeat the work.
-        self._report(("concluding", number))
+        self._report(Concluding(number))
         log_conclusion, on_stored = self._kept.pop(number, (None, None))
         if log_conclusion:
             try:
@@ -57,7 +57,7 @@ class Conclusions:
                 on_stored(Settlement(*stored))
             elif may_have_ended and (task := self._tasks.get(topic)) and task.announce_end:
                 self._context.copy().run(task.announce_end, job_id, attempt)
-        self._report(("concluded", number))
+        self._report(Concluded(number))
 
     def close(self) -> None:
         """Waits for those that have been started."""

@@ -18,7 +18,18 @@ from ...errors import LeaseLostError
 from ...message import Delivery, Publish, decode_delivery, handled
 from .._follow_ups import FollowUps
 from .._worker.logs import JobLog, is_fatal
-from .._worker.protocol import Report, Settlement, TaskInfo, restart_attempts
+from .._worker.protocol import (
+    Advanced,
+    Interrupting,
+    Report,
+    Resuming,
+    Returned,
+    Settlement,
+    Stepping,
+    TaskInfo,
+    Waiting,
+    restart_attempts,
+)
 from .programs import Programs
 
 if TYPE_CHECKING:
@@ -191,14 +202,14 @@ class Execution:
 
     def report_return(self) -> None:
         """Comes before anything slow that follows the function, which must not count toward its timeout."""
-        self._report(("returned", self.number))
+        self._report(Returned(self.number))
 
     def begin_step(self) -> None:
         """Keeps the dispatcher from stopping the job merely because its lease cannot be renewed."""
         with self._waits_lock:
             if not self._is_in_step:
                 self._is_in_step = True
-                self._report(("stepping", self.number, True))
+                self._report(Stepping(self.number, True))
 
     def report_end_of_steps(self) -> None:
         """Undoes `begin_step` once every step is saved. A report for each step would slow down a job with many."""
@@ -207,7 +218,7 @@ class Execution:
         with self._waits_lock:
             if self.steps and not self.steps.has_unsaved_work:
                 self._is_in_step = False
-                self._report(("stepping", self.number, False))
+                self._report(Stepping(self.number, False))
 
     def advance(self) -> None:
         """Follows the save of a step that has succeeded, with which the broker has begun to count attempts again."""
@@ -220,7 +231,7 @@ class Execution:
             # The class is frozen only for the middleware that holds it.
             object.__setattr__(job, "attempt", 1)
             object.__setattr__(job, "is_last_attempt", False)
-        self._report(("advanced", self.number))
+        self._report(Advanced(self.number))
 
     def stop(self, timeout: float | None) -> None:
         with self._stop_lock:
@@ -271,7 +282,7 @@ class Execution:
         with self._waits_lock:
             self._waits += 1
             if self._waits == 1:
-                self._report(("waiting", self.number))
+                self._report(Waiting(self.number))
 
     def request_slot(self) -> Future[None] | None:
         """Returns what to wait for before `end_wait`. If the job has other waits, their results may need the slot."""
@@ -280,7 +291,7 @@ class Execution:
                 self._waits -= 1
                 return None
             slot = self._slot = Future()
-            self._report(("resuming", self.number))
+            self._report(Resuming(self.number))
             return slot
 
     def end_wait(self) -> None:
@@ -288,7 +299,7 @@ class Execution:
         with self._waits_lock:
             self._waits -= 1
             if self._waits:
-                self._report(("waiting", self.number))
+                self._report(Waiting(self.number))
 
     def _record_return(self) -> None:
         with self._stop_lock:
@@ -305,7 +316,7 @@ class Execution:
         if self._has_returned:
             return
 
-        self._report(("interrupting",))
+        self._report(Interrupting())
         # Some builds of Python lack ctypes.
         with suppress(ImportError, AttributeError):
             import ctypes

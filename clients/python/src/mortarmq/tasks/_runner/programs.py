@@ -10,7 +10,7 @@ from contextlib import suppress
 from typing import Any
 
 from ..._sessions import end_programs, has_variable
-from .._worker.protocol import Report
+from .._worker.protocol import Killed, Report
 
 _VARIABLE = "_MORTARMQ_ATTEMPT"
 _ENV_POSITION = 10
@@ -44,7 +44,7 @@ class Programs:
         children = {child.pid for child in self._children.copy() if child.returncode is None}
         entry = f"{_VARIABLE}={self._mark}"
         if end_programs(os.getpid(), lambda pid: pid in children or has_variable(pid, entry)):
-            self._report(("killed",))
+            self._report(Killed())
 
         # Without `/proc`, only these are known.
         for child in self._children.copy():

@@ -17,6 +17,7 @@ from ...errors import MortarMQError
 from .._definition import Definition
 from .._registry import Registry
 from .._topic import prepare_for_worker
+from .._worker import protocol
 from .._worker.clock import monotonic
 from .._worker.protocol import Command, Conclusion, Event, Report, Settlement
 from .broker_waits import report_slow_waits
@@ -83,7 +84,7 @@ class Runner:
         self.is_draining = False
         """Whether the lent thread is that of a test. It then also gets the conclusions, and the user's Ctrl-C."""
         self._unreported: deque[Event] = deque()
-        self._configuring: set[str] = set()
+        self._preparing: set[str] = set()
         registry.runners.add(self)
 
     def inherit_context(self) -> None:
@@ -100,24 +101,22 @@ class Runner:
 
     def handle(self, command: Command) -> None:
         """Only one thread at a time may call it. It never waits for a job."""
-        if command[0] == "run":
-            self._run(command[1], command[2])
-        elif command[0] == "conclude":
-            if self.is_draining and self.is_lent_thread_idle:
-                self._lent.put((command[1], Conclusion(*command[2])))
-            else:
-                self._conclusions.start(command[1], Conclusion(*command[2]))
-        elif command[0] == "stopping":
-            self.host.grace = GracePeriod(time.monotonic() + command[1], command[1])
-        elif command[0] == "configure":
-            if command[1] not in self._configuring:
-                self._configuring.add(command[1])
-                self._start_thread(functools.partial(self._configure_again, command[1]))
-        elif execution := self._executions.get(command[1]):
-            if command[0] == "stop":
-                execution.stop(command[2])
-            else:
+        match command:
+            case protocol.Start():
+                self._run(command.jobs, command.start_by)
+            case protocol.Interrupt() if execution := self._executions.get(command.number):
+                execution.stop(command.timeout)
+            case protocol.Resume() if execution := self._executions.get(command.number):
                 execution.resume()
+            case protocol.Conclude() if self.is_draining and self.is_lent_thread_idle:
+                self._lent.put((command.number, Conclusion(*command.conclusion)))
+            case protocol.Conclude():
+                self._conclusions.start(command.number, Conclusion(*command.conclusion))
+            case protocol.Stopping():
+                self.host.grace = GracePeriod(time.monotonic() + command.grace, command.grace)
+            case protocol.Prepare() if command.task not in self._preparing:
+                self._preparing.add(command.task)
+                self._start_thread(functools.partial(self._prepare_again, command.task))
 
     def send_heartbeat(self) -> None:
         """Also reports the jobs that wait for the broker. Do not call it inside the dispatcher's monitor."""
@@ -125,10 +124,10 @@ class Runner:
         for execution in self._executions.copy().values():
             execution.report_end_of_steps()
         if self._loop is None:
-            self._report(("heartbeat", 0.0, None))
+            self._report(protocol.Heartbeat(0.0, None))
         else:
             holder = self._async_jobs.get(asyncio.current_task(self._loop.loop))
-            self._report(("heartbeat", self._loop.heartbeat.blocked_for(), holder))
+            self._report(protocol.Heartbeat(self._loop.heartbeat.blocked_for(), holder))
 
     def serve(self) -> None:
         """Lends this thread until `end_threads`. It runs each blocking job that comes while `is_lent_thread_idle`."""
@@ -183,13 +182,13 @@ class Runner:
     def _begin(self, executions: list[Execution], start_by: float) -> bool:
         """Whether the jobs may run. Otherwise the dispatcher may already have released them."""
         numbers = [execution.number for execution in executions]
-        self._flush(("started", numbers))
+        self._flush(protocol.Started(numbers))
         if monotonic() <= start_by:
             return True
 
         for number in numbers:
             del self._executions[number]
-        self._report(("skipped", numbers))
+        self._report(protocol.Skipped(numbers))
         return False
 
     def _finish(self, execution: Execution, settlement: Settlement) -> None:
@@ -200,7 +199,7 @@ class Runner:
             report_slow_waits(lambda other: other is execution)
         if execution.log_conclusion or execution.on_stored:
             self._conclusions.keep(execution)
-        self._unreported.append(("finished", execution.number, tuple(settlement)))
+        self._unreported.append(protocol.Finished(execution.number, tuple(settlement)))
 
     def _flush(self, *more: Event) -> None:
         events = []
@@ -267,7 +266,7 @@ class Runner:
         if not job.cancelled() and (error := job.exception()):
             self._fail(error)
 
-    def _configure_again(self, name: str) -> None:
+    def _prepare_again(self, name: str) -> None:
         """After a temporary failure, or a response from a proxy, the dispatcher asks again."""
         try:
             self._client._run(prepare_for_worker(self._tasks[name]))
@@ -276,7 +275,7 @@ class Runner:
             if not is_temporary and error.status != 404:
                 raise
         finally:
-            self._configuring.discard(name)
+            self._preparing.discard(name)
 
     def _start_thread(self, target: Callable[[], None]) -> None:
         def run() -> None:

@@ -153,7 +153,7 @@ class Declarer:
             raise _error_of(item)
         if item["status"] == 404:
             with self._monitor:
-                self._dispatcher.configure(item["topic"])
+                self._dispatcher.prepare(item["topic"])
                 self.repeat_soon(item["topic"])
 
     def _note_forbidden(self, notices: Sequence[_Item]) -> None:

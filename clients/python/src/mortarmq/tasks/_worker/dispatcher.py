@@ -23,6 +23,7 @@ from typing import Any
 from ..._consumer.leases import BATCH_MAX
 from ..._durations import milliseconds
 from ...message import log
+from . import protocol
 from .leases import Leases
 from .logs import is_fatal
 from .protocol import LEASE_ENDS_AT, RELEASE, Event, Settlement, TaskInfo, Write, restart_attempts
@@ -149,46 +150,35 @@ class Dispatcher(ABC):
 
     def handle(self, runner: RunnerState, event: Event, now: float) -> None:
         """An event may name an attempt that was released because it had not started in time."""
-        if event[0] == "heartbeat":
-            self._check_progress(runner, now)
-            runner.heard_at = now
-            runner.loop_blocked_for = event[1]
-            runner.loop_holder = None if event[2] is None else runner.attempts.get(event[2])
-            self._check_progress(runner, now)
-        elif event[0] == "interrupting":
-            self._handle_damage(runner, "interrupting a thread can leave a lock held")
-        elif event[0] == "killed":
-            self._handle_damage(runner, "it has killed the programs of a job, which later jobs might use")
-        elif event[0] == "started":
-            for started in filter(None, map(runner.attempts.get, event[1])):
-                started.started_at = now
-                runner.jobs_started += 1
-                self.attempts_started += 0 if started.task.is_on_dead else 1
-        elif event[0] == "concluding":
-            runner.unconcluded.pop(event[1], None)
-        elif event[0] == "concluded":
-            runner.announcing.discard(event[1])
-        elif event[0] == "skipped":
-            for skipped in filter(None, map(runner.attempts.get, event[1])):
-                self._finish(skipped, RELEASE)
-        elif attempt := runner.attempts.get(event[1]):
-            if event[0] == "finished":
-                self._record_end(attempt, Settlement(*event[2]))
-            elif event[0] == "returned":
-                attempt.has_returned = True
-            elif event[0] == "advanced":
-                restart_attempts(attempt.message)
-            elif event[0] == "stepping":
-                attempt.is_in_step = event[2]
-            elif event[0] == "waiting":
-                self._record_wait(attempt)
-            elif event[0] == "unanswered":
-                self._record_unanswered(attempt, *event[2:])
-            elif event[0] == "answered":
-                self._record_answer(attempt, event[2], now)
-            elif not attempt.has_slot:
-                self._resuming[attempt] = None
-            self._grant_slots(now)
+        if isinstance(event, protocol.AttemptEvent):
+            if attempt := runner.attempts.get(event.number):
+                self._handle_attempt(attempt, event, now)
+                self._grant_slots(now)
+            return
+
+        match event:
+            case protocol.Started():
+                for started in filter(None, map(runner.attempts.get, event.numbers)):
+                    started.started_at = now
+                    runner.jobs_started += 1
+                    self.attempts_started += 0 if started.task.is_on_dead else 1
+            case protocol.Skipped():
+                for skipped in filter(None, map(runner.attempts.get, event.numbers)):
+                    self._finish(skipped, RELEASE)
+            case protocol.Heartbeat():
+                self._check_progress(runner, now)
+                runner.heard_at = now
+                runner.loop_blocked_for = event.loop_blocked_for
+                runner.loop_holder = None if event.loop_holder is None else runner.attempts.get(event.loop_holder)
+                self._check_progress(runner, now)
+            case protocol.Interrupting():
+                self._handle_damage(runner, "interrupting a thread can leave a lock held")
+            case protocol.Killed():
+                self._handle_damage(runner, "it has killed the programs of a job, which later jobs might use")
+            case protocol.Concluding():
+                runner.unconcluded.pop(event.number, None)
+            case protocol.Concluded():
+                runner.announcing.discard(event.number)
 
     def tick(self, now: float) -> None:
         """Applies the time limits. The runners' events from before `now` must have been handled."""
@@ -217,7 +207,7 @@ class Dispatcher(ABC):
             # Its code runs again while it stops, even if no slot is free.
             self._end_wait(attempt)
             self._take_slot(attempt)
-        runner.command(("stop", attempt.number, timeout))
+        runner.command(protocol.Interrupt(attempt.number, timeout))
 
     def stop(self, now: float, failure: BaseException | None = None) -> None:
         """Takes no more jobs, and begins the grace period."""
@@ -230,12 +220,12 @@ class Dispatcher(ABC):
         self._release_unsent(self.leases.held)
         for runner in self.runners:
             if runner.send and runner.attempts:
-                runner.command(("stopping", self.grace))
+                runner.command(protocol.Stopping(self.grace))
 
-    def configure(self, topic: str) -> None:
+    def prepare(self, topic: str) -> None:
         """Has a runner create a deleted topic again."""
         if runner := next((it for it in self.runners if it.send and not it.is_retired and not it.is_blocked), None):
-            runner.command(("configure", topic))
+            runner.command(protocol.Prepare(topic))
 
     @abstractmethod
     def _queue_suspect(self, attempt: Attempt) -> None:
@@ -252,6 +242,25 @@ class Dispatcher(ABC):
     @abstractmethod
     def _handle_damage(self, runner: RunnerState, cause: str) -> None:
         """Deals with a runner whose state may be unfit for further jobs."""
+
+    def _handle_attempt(self, attempt: Attempt, event: protocol.AttemptEvent, now: float) -> None:
+        match event:
+            case protocol.Finished():
+                self._record_end(attempt, Settlement(*event.settlement))
+            case protocol.Returned():
+                attempt.has_returned = True
+            case protocol.Advanced():
+                restart_attempts(attempt.message)
+            case protocol.Stepping():
+                attempt.is_in_step = event.is_in_step
+            case protocol.Waiting():
+                self._record_wait(attempt)
+            case protocol.Unanswered():
+                self._record_unanswered(attempt, event.key, event.began_at, event.writes)
+            case protocol.Answered():
+                self._record_answer(attempt, event.key, now)
+            case protocol.Resuming() if not attempt.has_slot:
+                self._resuming[attempt] = None
 
     def _waiting_max(self) -> int:
         """With this many waiting jobs, a task is not asked for more."""
@@ -319,7 +328,7 @@ class Dispatcher(ABC):
         for attempt in batch:
             attempt.start_by = start_by
         jobs = [(attempt.number, attempt.message | {LEASE_ENDS_AT: attempt.lease_ends_at}) for attempt in batch]
-        runner.command(("run", jobs, start_by))
+        runner.command(protocol.Start(jobs, start_by))
 
     def _take_slot(self, attempt: Attempt) -> None:
         assert attempt.runner is not None
@@ -339,7 +348,7 @@ class Dispatcher(ABC):
             if runner and runner.free_slots > 0 and self._free_slots > self._promised:
                 self._end_wait(attempt)
                 self._take_slot(attempt)
-                runner.command(("resume", attempt.number))
+                runner.command(protocol.Resume(attempt.number))
         if self._suspects:
             self._start_suspects(now)
 

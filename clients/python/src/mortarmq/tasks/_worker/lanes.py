@@ -349,5 +349,5 @@ class Lanes:
 
         if self._topic_errors.get(topic) != 404:
             log.warning("%s: the topic was deleted with its jobs, and is created again", topic)
-        self._dispatcher.configure(topic)
+        self._dispatcher.prepare(topic)
         self.declarer.repeat_soon(topic)

@@ -1,4 +1,4 @@
-"""The messages between a dispatcher and a runner. They are tuples of built-in types, so they can cross a pipe.
+"""The messages between a dispatcher and a runner. Their fields have built-in types, so they can cross a pipe.
 
 A message names an attempt by a number, which the dispatcher never reuses.
 """
@@ -45,7 +45,7 @@ class TaskInfo(NamedTuple):
     timeout: float | None
     is_async: bool
     announces: bool = False
-    """Whether a framework announces the outcome of each attempt, so that each needs a `conclude`."""
+    """Whether a framework announces the outcome of each attempt, so that each needs a `Conclude`."""
 
     @property
     def is_on_dead(self) -> bool:
@@ -65,53 +65,149 @@ class Conclusion(NamedTuple):
     """Whether it is worth asking the broker if the job has ended with this attempt."""
 
 
-Command = (
-    # Jobs of one task, as the broker sent them, with `LEASE_ENDS_AT`. They must start before the given time.
-    tuple[Literal["run"], list[tuple[int, dict[str, Any]]], float]
-    # Interrupts an attempt, with its timeout if that is the cause.
-    | tuple[Literal["stop"], int, float | None]
-    # Grants the slot that a `resuming` attempt has asked for.
-    | tuple[Literal["resume"], int]
-    # Logs a fatal attempt, and announces the outcome if its task does that. The tuple has the fields of a `Conclusion`.
-    | tuple[Literal["conclude"], int, tuple[Any, ...]]
-    # Creates the deleted topic of a task again.
-    | tuple[Literal["configure"], str]
-    # The worker is stopping, and has a grace period of this many seconds.
-    | tuple[Literal["stopping"], float]
-)
+class Start(NamedTuple):
+    """Runs jobs of one task, unless `start_by` has passed."""
 
-Event = (
-    # Comes before the runner reads the clock. So if the dispatcher has not seen it in time, the jobs never run.
-    tuple[Literal["started"], list[int]]
-    # The jobs were too late, and do not run.
-    | tuple[Literal["skipped"], list[int]]
-    # The attempt waits for the result of another job or for the broker, and needs no slot.
-    | tuple[Literal["waiting"], int]
-    # Its wait is over, and it continues after `resume`.
-    | tuple[Literal["resuming"], int]
-    # A step has succeeded, so the lease is on attempt 1 again.
-    | tuple[Literal["advanced"], int]
-    # Whether it is in a step. That is reported before a step's function begins, and withdrawn at a later heartbeat.
-    | tuple[Literal["stepping"], int, bool]
-    # It waits for a request, which has this key and began at this time. The event is repeated if the writes change.
-    | tuple[Literal["unanswered"], int, int, float, list[Write]]
-    # The broker has taken or refused the request with this key.
-    | tuple[Literal["answered"], int, int]
-    # Its function has ended, but it is not finished yet, as during a transaction.
-    | tuple[Literal["returned"], int]
-    # Its code has stopped. The tuple has the fields of a `Settlement`.
-    | tuple[Literal["finished"], int, tuple[Any, ...]]
-    # The work of a `conclude` begins.
-    | tuple[Literal["concluding"], int]
-    # The work of a `conclude` is done.
-    | tuple[Literal["concluded"], int]
-    # A thread is about to get an exception, which can leave any lock of the process held.
-    | tuple[Literal["interrupting"]]
-    # The programs of an attempt were killed, and the app may have kept one of them for later jobs.
-    | tuple[Literal["killed"]]
-    # For how long the event loop has been blocked, and by which attempt if that is known.
-    | tuple[Literal["heartbeat"], float, int | None]
-)
+    jobs: list[tuple[int, dict[str, Any]]]
+    """The number of each attempt, and its message as the broker sent it, with `LEASE_ENDS_AT`."""
+    start_by: float
+
+
+class Interrupt(NamedTuple):
+    """Tells an attempt to stop."""
+
+    number: int
+    timeout: float | None
+    """Is set if the timeout is the cause."""
+
+
+class Resume(NamedTuple):
+    """Grants the slot that a `Resuming` attempt has asked for."""
+
+    number: int
+
+
+class Conclude(NamedTuple):
+    """Logs a fatal attempt, and announces the outcome if its task does that."""
+
+    number: int
+    conclusion: tuple[Any, ...]
+    """The fields of a `Conclusion`."""
+
+
+class Prepare(NamedTuple):
+    """Creates the deleted topic of a task again."""
+
+    task: str
+
+
+class Stopping(NamedTuple):
+    """The worker has begun to stop."""
+
+    grace: float
+
+
+Command = Start | Interrupt | Resume | Conclude | Prepare | Stopping
+
+
+class Started(NamedTuple):
+    """Comes before the runner reads the clock. So if the dispatcher has not seen it in time, the jobs never run."""
+
+    numbers: list[int]
+
+
+class Skipped(NamedTuple):
+    """The jobs were too late, and do not run."""
+
+    numbers: list[int]
+
+
+class Waiting(NamedTuple):
+    """The attempt waits for the result of another job or for the broker, and needs no slot."""
+
+    number: int
+
+
+class Resuming(NamedTuple):
+    """The attempt's wait is over, and it continues after `Resume`."""
+
+    number: int
+
+
+class Advanced(NamedTuple):
+    """A step has succeeded, so the lease is on attempt 1 again."""
+
+    number: int
+
+
+class Stepping(NamedTuple):
+    """Comes before a step's function begins, and is withdrawn at a later heartbeat."""
+
+    number: int
+    is_in_step: bool
+
+
+class Unanswered(NamedTuple):
+    """The attempt waits for the request with this key. The event is repeated if the writes change."""
+
+    number: int
+    key: int
+    began_at: float
+    writes: list[Write]
+
+
+class Answered(NamedTuple):
+    """The broker has taken or refused the request with this key."""
+
+    number: int
+    key: int
+
+
+class Returned(NamedTuple):
+    """The attempt's function has ended, but the attempt is not finished yet, as during a transaction."""
+
+    number: int
+
+
+class Finished(NamedTuple):
+    """The attempt's code has stopped."""
+
+    number: int
+    settlement: tuple[Any, ...]
+    """The fields of a `Settlement`."""
+
+
+class Concluding(NamedTuple):
+    """The work of a `Conclude` begins."""
+
+    number: int
+
+
+class Concluded(NamedTuple):
+    """The work of a `Conclude` is done."""
+
+    number: int
+
+
+class Interrupting(NamedTuple):
+    """A thread is about to get an exception, which can leave any lock of the process held."""
+
+
+class Killed(NamedTuple):
+    """The programs of an attempt were killed, and the app may have kept one of them for later jobs."""
+
+
+class Heartbeat(NamedTuple):
+    """The runner's process makes progress."""
+
+    loop_blocked_for: float
+    loop_holder: int | None
+    """The number of the attempt that blocks the event loop, if that is known."""
+
+
+AttemptEvent = Finished | Returned | Stepping | Advanced | Waiting | Resuming | Unanswered | Answered
+"""An event of one unfinished attempt."""
+Event = AttemptEvent | Started | Skipped | Concluding | Concluded | Interrupting | Killed | Heartbeat
 
 
 def restart_attempts(message: dict[str, Any]) -> None:

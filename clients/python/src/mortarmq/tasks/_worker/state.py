@@ -9,7 +9,7 @@ from typing import Any, Literal
 
 from .._status import NO_STEP
 from .logs import JobLog
-from .protocol import Command, Conclusion, Settlement, TaskInfo, Write
+from .protocol import Command, Conclude, Conclusion, Settlement, TaskInfo, Write
 
 STOP_TIMEOUT = 1.0
 """A job that has not stopped this long after it was told to is stuck."""
@@ -175,7 +175,7 @@ class RunnerState:
         assert attempt.conclusion is not None
         if attempt.task.announces:
             self.announcing.add(attempt.number)
-        self.command(("conclude", attempt.number, tuple(attempt.conclusion)))
+        self.command(Conclude(attempt.number, tuple(attempt.conclusion)))
 
     def command(self, command: Command) -> None:
         assert self.send is not None, "a runner gets commands only when it is ready"
