@@ -28,7 +28,7 @@ import { CAN_READ_MEMORY, killGroup } from "./system.js";
 import { WATCHDOG_SOURCE } from "./watchdog-source.js";
 
 /** The parent must get these even if the process blocks or crashes next. */
-const URGENT_REPORTS: Report["type"][] = ["started", "stepping", "advanced", "answered", "concluded"];
+const URGENT_REPORTS: Report["type"][] = ["started", "stepping", "advanced", "answered", "concluding"];
 
 export async function runChild(args: Arguments, assignment: Assignment, signals: HeldSignals): Promise<void> {
   startWatchdog(assignment.parentPid);

@@ -156,7 +156,7 @@ export class ProcessPool implements Pool {
   }
 
   advance(now: number): void {
-    for (const job of this.#jobs.ready) {
+    for (const job of this.#jobs.resuming) {
       if (this.#jobs.taken >= this.size) break;
       if (job.slots && job.slots.taken < this.#options.concurrency) job.slots.resume(job);
     }

@@ -8,10 +8,10 @@ import type { Slots } from "./slots.js";
 /**
  * - `queued`: no runner has it yet.
  * - `sent`: a runner has it, and has not started it.
- * - `waiting`: it waits for a result or the broker, and `ready` when that is over and waits for a slot.
+ * - `waiting`: it waits for a result or the broker, and `resuming` when that is over and waits for a slot.
  * - `finished`: its code has stopped, and it has its settlement.
  */
-export type JobState = "queued" | "sent" | "running" | "waiting" | "ready" | "finished";
+export type JobState = "queued" | "sent" | "running" | "waiting" | "resuming" | "finished";
 
 /** A task, with the counts of its jobs. */
 export interface TaskState extends TaskInfo {
@@ -46,7 +46,7 @@ export class Job {
   /** Whether a step may be running or unsaved, so that stopping the job would repeat work. */
   isInStep = false;
   /** Whether its function has returned a transaction. */
-  isCommitting = false;
+  hasReturned = false;
   interruption: { cause: Interruption; at: number } | undefined;
   /** Whether it has outlasted its interruption. */
   isStuck = false;
@@ -95,7 +95,7 @@ export class Job {
 
   /** Whether it is too late to stop it. */
   get isDecided(): boolean {
-    return this.isCommitting || this.state === "finished";
+    return this.hasReturned || this.state === "finished";
   }
 
   get hasUnsavedSteps(): boolean {
@@ -117,7 +117,7 @@ export class Jobs {
   readonly held = new Set<Job>();
   /** The jobs in each of these states, oldest first. */
   readonly queued = new Set<Job>();
-  readonly ready = new Set<Job>();
+  readonly resuming = new Set<Job>();
   readonly finished = new Set<Job>();
   /** The unfinished jobs that wait for the broker. */
   readonly unanswered = new Set<Job>();
@@ -238,7 +238,7 @@ export class Jobs {
       if (job.slots) job.slots.taken += change;
     }
 
-    if (state !== "queued" && state !== "ready" && state !== "finished") return;
+    if (state !== "queued" && state !== "resuming" && state !== "finished") return;
     if (change > 0) this[state].add(job);
     else this[state].delete(job);
   }

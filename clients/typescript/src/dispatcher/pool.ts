@@ -15,7 +15,7 @@ export interface Pool {
   free(now: number): number;
   /** Starts a job that has just arrived. It may instead release the job, or leave a suspect queued. */
   place(job: Job, now: number): void;
-  /** Gives free slots to the ready and the queued jobs. It is called after every change. */
+  /** Gives free slots to the resuming and the queued jobs. It is called after every change. */
   advance(now: number): void;
   /** Acts on the passing of time. Everything that the runners have reported before `now` has been handled. */
   check(now: number): void;
@@ -72,7 +72,7 @@ export class LocalPool implements Pool {
   }
 
   advance(): void {
-    for (const job of this.#jobs.ready) {
+    for (const job of this.#jobs.resuming) {
       if (!this.#hasFreeSlot()) break;
       if (!this.#suspects.has(job)) this.#slots.resume(job);
     }
@@ -80,7 +80,7 @@ export class LocalPool implements Pool {
     const suspect = this.#activeSuspect();
     if (!suspect || !this.#hasFreeSlot() || !this.#isQuiet()) return;
     if (suspect.state === "queued") this.#start(suspect);
-    else if (suspect.state === "ready") this.#slots.resume(suspect);
+    else if (suspect.state === "resuming") this.#slots.resume(suspect);
   }
 
   check(now: number): void {

@@ -58,7 +58,7 @@ export type Order =
   /** The job is released if it cannot start before `startBy`. Both times are by `monotonicMs`. */
   | { type: "start"; serial: number; fields: JobFields; leaseEndsAt: number; startBy?: number }
   | { type: "interrupt"; serial: number; cause: Interruption }
-  /** Answers `ready`: the job has a slot again. */
+  /** Answers `resuming`: the job has a slot again. */
   | { type: "resume"; serial: number }
   /** Sent only if the runner has asked for it. */
   | { type: "settled"; serial: number }
@@ -76,7 +76,7 @@ export type Report =
   /** The job waits for the result of another or for the broker, and needs no slot. */
   | { type: "waiting"; serial: number }
   /** Its wait is over, and it continues after `resume`. */
-  | { type: "ready"; serial: number }
+  | { type: "resuming"; serial: number }
   /** It waits for the request with this key. The report is repeated if the writes change. */
   | { type: "unanswered"; serial: number; key: number; waitedMs: number; writes: Write[] }
   /** The broker has taken or refused the request with this key. */
@@ -86,9 +86,9 @@ export type Report =
   /** Precedes the function of a step, and is withdrawn some time after the last step has ended. */
   | { type: "stepping"; serial: number; isInStep: boolean }
   /** Its function has returned a transaction, so it is too late to stop it. */
-  | { type: "committing"; serial: number }
-  /** Answers `conclude`. */
-  | { type: "concluded"; serial: number }
+  | { type: "returned"; serial: number }
+  /** Answers `conclude`, before the runner logs the attempt. */
+  | { type: "concluding"; serial: number }
   /** With `hasTimedOut`, the dispatcher decides whether the job loses the attempt, and logs that. */
   | { type: "finished"; serial: number; settlement: Settlement; hasTimedOut?: true; wantsSettled?: true };
 

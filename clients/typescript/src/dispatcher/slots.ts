@@ -55,7 +55,7 @@ export class Slots {
     this.send({ type: "start", serial, fields, leaseEndsAt, startBy: startBy && Math.min(startBy, leaseEndsAt) });
   }
 
-  /** Gives a ready job a slot again. */
+  /** Gives a resuming job a slot again. */
   resume(job: Job): void {
     this.#all.move(job, "running");
     this.send({ type: "resume", serial: job.serial });
@@ -115,7 +115,7 @@ export class Slots {
 
   handleReport(report: Report, now: number): void {
     this.handleHeartbeat(now);
-    if (report.type === "concluded") {
+    if (report.type === "concluding") {
       this.deaths.delete(report.serial);
       return;
     }
@@ -132,9 +132,9 @@ export class Slots {
         this.#all.move(job, "running");
         break;
       case "waiting":
-      case "ready":
+      case "resuming":
         if (!job.interruption) this.#all.move(job, report.type);
-        else if (report.type === "ready") this.resume(job);
+        else if (report.type === "resuming") this.resume(job);
         break;
       case "advanced":
         restartAttempts(job.fields);
@@ -142,9 +142,9 @@ export class Slots {
       case "stepping":
         job.isInStep = report.isInStep;
         break;
-      case "committing":
+      case "returned":
         job.interruption = undefined;
-        job.isCommitting = true;
+        job.hasReturned = true;
         this.#all.move(job, "running");
         break;
       case "unanswered":

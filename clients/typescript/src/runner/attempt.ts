@@ -28,7 +28,7 @@ export interface Work extends TaskInfo {
 /** What an attempt needs of its runner. */
 export interface Services {
   log: Log;
-  /** A report of `started`, `stepping`, `advanced`, `answered` or `concluded` must have left the process when this returns. */
+  /** A report of `started`, `stepping`, `advanced`, `answered` or `concluding` must have left the process when this returns. */
   report: (report: Report) => void;
   newSteps: (attempt: Attempt) => Steps;
 }
@@ -211,11 +211,11 @@ export class Attempt {
 
     const resumed = new Promise<void>((resolve) => (this.#resume = resolve));
     this.#resumed = resumed;
-    this.#reportState("ready");
+    this.#reportState("resuming");
     return resumed;
   }
 
-  #reportState(type: "waiting" | "ready"): void {
+  #reportState(type: "waiting" | "resuming"): void {
     if (!this.#hasReturned) this.#services.report({ type, serial: this.serial });
   }
 }

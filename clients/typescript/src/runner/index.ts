@@ -89,7 +89,7 @@ export class Runner {
         break;
       case "conclude":
         // The report comes first, or a crash during the logger would have the dispatcher log the death again.
-        this.#options.report({ type: "concluded", serial: order.serial });
+        this.#options.report({ type: "concluding", serial: order.serial });
         this.#deaths.get(order.serial)?.(order.isDead);
         this.#deaths.delete(order.serial);
         break;
@@ -189,7 +189,7 @@ export class Runner {
 
     const output = await outputOf(attempt, result, log);
     if (output.messages.length === 0) return ACK;
-    report({ type: "committing", serial: attempt.serial });
+    report({ type: "returned", serial: attempt.serial });
     return commit(this.#nodes, attempt, output, { log, signal: this.#running.signal });
   }
 

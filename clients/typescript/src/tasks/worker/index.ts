@@ -143,7 +143,7 @@ export class TaskWorker {
     const log = this.#log;
     const runner = this.#newRunner((report) => {
       pool.handleReport(report, performance.now());
-      if (report.type !== "started" && report.type !== "concluded") dispatcher.changed();
+      if (report.type !== "started" && report.type !== "concluding") dispatcher.changed();
     });
     const pool = new LocalPool(this.#jobs, {
       concurrency: this.#concurrency,
