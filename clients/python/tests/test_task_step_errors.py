@@ -51,7 +51,9 @@ def run_to_end(app, function, **options):
         (StopIteration(3), ["value"]),
         (FileNotFoundError(2, "No such file", "a.csv"), ["errno", "filename"]),
         (Declined(402), ["code"]),
-        (subprocess.CalledProcessError(1, ["ls"], b"\xff"), ["returncode", "cmd"]),
+        (subprocess.CalledProcessError(1, ["ls"], b"\xff"), ["returncode", "cmd", "output"]),
+        (KeyError({7: "bad"}, (1, 2)), ["args"]),
+        (IntegrityError("INSERT", {7: ("a", {1})}, ValueError()), ["params"]),
         (json.JSONDecodeError("bad", "{", 1), ["pos"]),
         (httpx.ConnectError("refused", request=httpx.Request("GET", "http://localhost")), []),
         (IntegrityError("INSERT", {"id": object()}, ValueError("duplicate")), ["statement"]),
@@ -92,9 +94,30 @@ def test_a_resume_gets_the_cause_and_the_errors_and_enums_in_attributes(app):
 
 
 @pytest.mark.parametrize(
+    "use",
+    [bool, str, len, lambda it: it == 1, lambda it: getattr(it, "status", None), lambda it: isinstance(it, int)],
+)
+@pytest.mark.parametrize("attribute", ["response", "params"], ids=["missing", "default of the class"])
+def test_no_fallback_hides_an_attribute_that_was_not_saved(app, attribute, use):
+    error = IntegrityError("INSERT", {"id": object()}, ValueError())
+    error.response = [object()]
+
+    def parent() -> None:
+        try:
+            step.run("fail", throw, error)
+        except IntegrityError as caught:
+            with suppress(Exception):
+                use(getattr(caught, attribute, None))
+        step.sleep("nap", DAY)
+
+    status = run_to_end(app, parent).status()
+    assert f"'fail' cannot be restored (its attribute {attribute}" in status["last_error"]
+
+
+@pytest.mark.parametrize(
     ("error", "attribute"),
     [
-        (subprocess.CalledProcessError(1, "ls", b"bytes"), "output"),
+        (subprocess.CalledProcessError(1, "ls", bytes(100_000)), "output"),
         (IntegrityError("INSERT", {"id": object()}, ValueError()), "params"),
         (HTTPError("http://localhost", 402, "declined", {}, BytesIO()), "read"),
     ],
@@ -105,7 +128,7 @@ def test_an_attribute_that_was_not_saved_is_named(app, error, attribute):
         try:
             step.run("fail", throw, error)
         except type(error) as caught:
-            getattr(caught, attribute)
+            bool(getattr(caught, attribute))
         step.sleep("nap", DAY)
 
     status = run_to_end(app, parent).status()

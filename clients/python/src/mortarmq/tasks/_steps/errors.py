@@ -1,8 +1,9 @@
 """The saved form of a step's error, from which a later run builds an error that the same handlers catch."""
 
+import ast
 import importlib
 import json
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 from enum import Enum
 from functools import partial, reduce
@@ -13,13 +14,32 @@ from ..._retry import encode_json
 from ...errors import Reject
 
 T = TypeVar("T")
+Refuse = Callable[[Reject], Reject]
+"""Records a refusal, so that it counts even if the function catches it."""
 
 _DEPTH_MAX = 4
 """Ends a cycle of errors, and keeps a long chain of causes within the limit on a value."""
+_LITERAL_MAX = 8192
+"""The length of an attribute's literal. The output of a program could otherwise exceed the limit on a value."""
+
+
+class _Unsaved:
+    """Stands for an attribute that was not saved, and refuses every use. A missing one would let a default pass."""
+
+    __slots__ = ("_refusal",)
+
+    def __init__(self, refusal: Callable[[], Reject]) -> None:
+        self._refusal = refusal
+
+    def _fail(self, *_: object) -> NoReturn:
+        raise self._refusal()
+
+    __getattr__ = __bool__ = __str__ = __eq__ = __hash__ = __len__ = __iter__ = __getitem__ = __call__ = _fail
+    __class__ = property(_fail)
 
 
 def encode_error(error: BaseException, depth: int = 0) -> dict[str, Any]:
-    """Saves the attributes that are JSON, errors or enums, and only the names of the others."""
+    """Saves the attributes that are JSON, literals, errors or enums, and only the names of the others."""
     try:
         message = str(error).encode(errors="replace").decode()
     except Exception:
@@ -28,33 +48,37 @@ def encode_error(error: BaseException, depth: int = 0) -> dict[str, Any]:
     saved: dict[str, Any] = {"type": _path_of(type(error)), "message": message, "attributes": {}}
     for name, value in _attributes(error):
         try:
-            if isinstance(value, Exception | Enum):
+            if issubclass(type(value), Exception | Enum) or not _is_json(value):
                 form = _encode_object(value, depth + 1)
                 saved.setdefault("objects", {})[name] = form
             else:
                 saved["attributes"][name] = _copy(value)
-        except (TypeError, ValueError, LookupError, RecursionError, Reject):
+        except (TypeError, ValueError, LookupError, RecursionError, SyntaxError, Reject):
             saved.setdefault("lost", []).append(name)
     if isinstance(error, BaseExceptionGroup):
         saved["errors"] = [encode_error(it, depth) for it in error.exceptions]
     elif error.args != (message,):
         with suppress(TypeError, ValueError, RecursionError):
             saved["args"] = _copy(error.args)
+        if not _is_json(list(error.args)):
+            with suppress(ValueError, RecursionError, SyntaxError):
+                form = _encode_literal(error.args)
+                saved.setdefault("objects", {})["args"] = form
     return saved
 
 
-def restore_error(step: str, saved: dict[str, Any]) -> Exception:
+def restore_error(step: str, saved: dict[str, Any], refuse: Refuse = lambda it: it) -> Exception:
     """Calls no `__init__`, whose parameters are unknown."""
     try:
         kind, message = _find_class(saved["type"], Exception), saved["message"]
-        members = _hide_defaults(kind, saved.get("lost", ()))
+        members = _hide_defaults(step, kind, saved.get("lost", ()), refuse)
         with suppress(Exception):
-            if not members and str(error := _build(step, kind, saved)) == message:
-                return error
+            if not members and str(_build(step, kind, saved, lambda it: it)) == message:
+                return _build(step, kind, saved, refuse)
 
         # The class may build its text from attributes that were not saved.
         members |= {"__str__": lambda _: message, "__module__": kind.__module__, "__qualname__": kind.__qualname__}
-        return _build(step, type(kind.__name__, (kind,), members), saved)
+        return _build(step, type(kind.__name__, (kind,), members), saved, refuse)
     except Exception as problem:
         raise cannot_restore(step, problem) from None
 
@@ -75,8 +99,10 @@ def explicit_causes(error: BaseException) -> Iterator[BaseException]:
             left += error.exceptions if isinstance(error, BaseExceptionGroup) else []
 
 
-def _encode_object(value: Exception | Enum, depth: int) -> dict[str, Any]:
+def _encode_object(value: Any, depth: int) -> dict[str, Any]:
     """Raises unless a later run can restore it."""
+    if not issubclass(type(value), Exception | Enum):
+        return _encode_literal(value)
     if depth > _DEPTH_MAX:
         raise RecursionError
     form = (
@@ -84,33 +110,53 @@ def _encode_object(value: Exception | Enum, depth: int) -> dict[str, Any]:
         if isinstance(value, Enum)
         else encode_error(value, depth)
     )
-    _restore_object("", form)
+    _restore_object("", form, lambda it: it)
     return form
 
 
-def _restore_object(step: str, form: dict[str, Any]) -> object:
-    return _find_class(form["enum"], Enum)(form["value"]) if "enum" in form else restore_error(step, form)
+def _encode_literal(value: object) -> dict[str, Any]:
+    """JSON has no bytes or sets, and would change tuples and the keys of a dict."""
+    is_plain = type(value) in (bytes, tuple, list, set, dict)
+    if not is_plain or len(text := repr(value)) > _LITERAL_MAX or ast.literal_eval(text) != value:
+        raise ValueError("the value has no short literal")
+    return {"literal": text}
 
 
-def _hide_defaults(kind: type[Exception], lost: Sequence[str]) -> dict[str, object]:
+def _restore_object(step: str, form: dict[str, Any], refuse: Refuse) -> object:
+    if "literal" in form:
+        return ast.literal_eval(form["literal"])
+    return _find_class(form["enum"], Enum)(form["value"]) if "enum" in form else restore_error(step, form, refuse)
+
+
+def _refuse_attribute(step: str, name: str, refuse: Refuse) -> Reject:
+    return refuse(cannot_restore(step, f"its attribute {name} was not saved"))
+
+
+def _hide_defaults(step: str, kind: type[Exception], lost: Sequence[str], refuse: Refuse) -> dict[str, object]:
     """The members of a subclass in which reading a lost attribute fails, where the class would supply another value."""
 
+    def read(_: Exception, name: str) -> NoReturn:
+        raise _refuse_attribute(step, name, refuse)
+
+    # The name may be one that the error has never had.
     def fail(error: Exception, name: str) -> NoReturn:
         raise AttributeError(f"the attribute {name} was not saved", name=name, obj=error)
 
     hidden = [it for it in lost if not it.startswith("__")]
-    members: dict[str, object] = {it: property(partial(fail, name=it)) for it in hidden if hasattr(kind, it)}
+    members: dict[str, object] = {it: property(partial(read, name=it)) for it in hidden if hasattr(kind, it)}
     return members | ({"__getattr__": fail} if lost and hasattr(kind, "__getattr__") else {})
 
 
-def _build(step: str, kind: type[Exception], saved: dict[str, Any]) -> Exception:
+def _build(step: str, kind: type[Exception], saved: dict[str, Any], refuse: Refuse) -> Exception:
     args = saved.get("args", [saved["message"]])
     if "errors" in saved:
-        args = [saved["attributes"]["message"], [restore_error(step, it) for it in saved["errors"]]]
+        args = [saved["attributes"]["message"], [restore_error(step, it, refuse) for it in saved["errors"]]]
 
     error = kind.__new__(kind, *args)
     object.__setattr__(error, "args", tuple(args))
-    objects = {name: _restore_object(step, form) for name, form in saved.get("objects", {}).items()}
+    objects = {name: _restore_object(step, form, refuse) for name, form in saved.get("objects", {}).items()}
+    lost = [it for it in saved.get("lost", ()) if not hasattr(kind, it)]
+    objects |= {name: _Unsaved(partial(_refuse_attribute, step, name, refuse)) for name in lost}
     for name, value in (saved["attributes"] | objects).items():
         # The members of some built-in classes are read-only, and `__new__` has set those.
         with suppress(AttributeError):
@@ -156,6 +202,13 @@ def _subclasses(kind: type[T]) -> Iterator[type[T]]:
     for subclass in type.__subclasses__(kind):
         yield subclass
         yield from _subclasses(subclass)
+
+
+def _is_json(value: object) -> bool:
+    try:
+        return type(value) is not _Unsaved and _copy(value) == value
+    except (TypeError, ValueError, RecursionError, Reject):
+        return False
 
 
 def _copy(value: object) -> object:

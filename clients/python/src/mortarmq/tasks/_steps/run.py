@@ -97,7 +97,7 @@ def _defer(step: OpenStep, error: Exception, record: dict[str, Any], *, is_put: 
 
 
 async def replay_error(step: OpenStep, saved: dict[str, Any]) -> Ending:
-    error = restore_error(step.name, saved)
+    error = restore_error(step.name, saved, step.steps.refuse)
     await step.replay(saved)
     if saved.pop("tentative", False):
         return _defer(step, error, saved, is_put=True)
