@@ -25,6 +25,15 @@ async function savedBy({ id }, url) {
   return (await (await fetch(`${url}/v1/jobs/${id}/saved`)).json()).values;
 }
 
+test("a step and a task can return `Promise.all` of functions that return nothing", async () => {
+  const { app } = newApp();
+  const sendAll = () => Promise.all(["a", "b"].map(async () => {}));
+  const task = app.task(newName(), async (_input, { step }) => [await step.run("send", sendAll), await sendAll()]);
+  const job = await task.enqueue();
+  await app.drain(STRICT);
+  assert.deepEqual(await job.result(), Array(2).fill([null, null]));
+});
+
 test("a direct call runs steps and children at once, and does not sleep", async (t) => {
   const app = new App(await downUrl(t)).use((_job, next) => next({ factor: 0 }));
   const scale = app.task("scale", (n, { factor }) => (n > 0 ? n * factor : fail()));

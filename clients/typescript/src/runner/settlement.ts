@@ -5,7 +5,7 @@ import { failureSettlement, truncate } from "../consumer/handler.js";
 import type { Log } from "../dispatcher/log.js";
 import { subjectOf, type JobFields, type Settlement } from "../dispatcher/protocol.js";
 import { Postpone, Retry } from "../errors.js";
-import { copyAsJson, VALUE_MAX } from "../tasks/json.js";
+import { copyOutput, VALUE_MAX } from "../tasks/json.js";
 import { describeFailure, STORED_MAX, summarize, UNDESCRIBABLE } from "./failure.js";
 
 /** The job has done its work, so a result that cannot be stored must not make it run again. */
@@ -53,7 +53,7 @@ function describeSafely(describe: () => string): string {
 
 /** A copy, because the ack is sent later. */
 export function storable(result: unknown): unknown {
-  const copy = copyAsJson(result, "result");
+  const copy = copyOutput(result, "result");
   const bytes = Buffer.byteLength(JSON.stringify(copy));
   if (bytes > VALUE_MAX) throw new RangeError(`the result has ${bytes} bytes of JSON, and the limit is ${VALUE_MAX}`);
   return copy;

@@ -14,7 +14,12 @@ type Convert = (value: { toJSON(): unknown }, path: Path) => unknown;
  * @throws {TypeError} The copy would differ in any other way.
  */
 export function copyAsJson(value: unknown, subject: string, convert?: Convert): unknown {
-  return new Copier(subject, convert).copy(value);
+  return new Copier(subject, convert, false).copy(value);
+}
+
+/** As `copyAsJson`, but an array's `undefined` becomes `null`, as in `Promise.all` of functions that return nothing. */
+export function copyOutput(value: unknown, subject: string): unknown {
+  return new Copier(subject, undefined, true).copy(value);
 }
 
 export function formatPath(subject: string, path: Path): string {
@@ -24,16 +29,19 @@ export function formatPath(subject: string, path: Path): string {
 class Copier {
   readonly #subject: string;
   readonly #convert: Convert | undefined;
+  readonly #isOutput: boolean;
   readonly #path: PropertyKey[] = [];
 
-  constructor(subject: string, convert: Convert | undefined) {
+  constructor(subject: string, convert: Convert | undefined, isOutput: boolean) {
     this.#subject = subject;
     this.#convert = convert;
+    this.#isOutput = isOutput;
   }
 
   copy(value: unknown): unknown {
     if (typeof value === "string") return this.#checkText(value);
     if (value === null || typeof value === "boolean" || Number.isFinite(value)) return value;
+    if (value === undefined && this.#isOutput) return null;
     if (typeof value !== "object") throw this.#lossy(value);
     if (this.#path.length === DEPTH_MAX) {
       throw new TypeError(`the ${this.#subject} is circular, or nested more than ${DEPTH_MAX} deep`);

@@ -1,7 +1,7 @@
 /** The saved values of a job, as one attempt reads and changes them. It reads only as many as it needs. */
 
 import { isObject } from "../../../checks.js";
-import { copyAsJson, VALUE_MAX } from "../../json.js";
+import { copyOutput, VALUE_MAX } from "../../json.js";
 import type { SavedError } from "./errors.js";
 import { hiddenName, isStepName } from "./names.js";
 import { Refusal } from "../refusal.js";
@@ -271,7 +271,7 @@ interface Common {
 export function toJson(name: string, value: unknown): unknown {
   let copy;
   try {
-    copy = copyAsJson(value ?? null, "value");
+    copy = copyOutput(value, "value");
   } catch (error) {
     throw new Refusal(`"${name}" cannot be saved: ${(error as Error).message}`);
   }
