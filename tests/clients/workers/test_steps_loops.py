@@ -54,6 +54,7 @@ def test_a_round_that_changes_a_variable_outside_it_is_refused(steps):
     steps.serve()
     cases = [{"change": it} for it in ("results", "total", "seen", "by_id", "groups", "agent", "stats", "pages")]
     cases += [{"change": "agent", "size": 1}, {"change": "output"}]
+    cases += [{"change": it} for it in ("file", "cursor", "compact", "digest")]
     cases += [{"change": it, "size": 5000} for it in ("results", "by_id", "counts", "rows")]
     # The resume skips this step, so only the run that is suspended sees the change.
     cases.append({"change": "results", "in_step": True, "script": [sleep("nap", 30)]})

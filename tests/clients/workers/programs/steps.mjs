@@ -1,6 +1,8 @@
 // An app whose jobs interpret a script of steps, and record what they do. steps.py mirrors it.
 
+import { createHash } from "node:crypto";
 import { existsSync, writeFileSync } from "node:fs";
+import { PassThrough, Readable } from "node:stream";
 import { setTimeout as sleep } from "node:timers/promises";
 import { inherits } from "node:util";
 
@@ -121,6 +123,10 @@ class Interpreter {
     const agent = new Agent();
     const [counts, rows, stats] = [{ ...results }, results.map(() => ({ n: 0 })), { since: new Date(0) }];
     const pages = change === "pages" ? [1, 2].values() : undefined;
+    const file = change === "file" ? Readable.from(["a", "b"]) : new PassThrough();
+    const cursor = change === "cursor" ? { next: () => 1 } : undefined;
+    const digest = change === "digest" ? createHash("sha256") : undefined;
+    const compact = new Uint32Array(1);
     let total = 0;
 
     function makeChange() {
@@ -137,7 +143,12 @@ class Interpreter {
       if (change === "rows") rows.at(-1).n++;
       if (change === "stats") stats.since.setUTCMonth(1);
       if (change === "pages") pages.next();
+      if (change === "file") file.read();
+      if (change === "cursor") cursor.next();
+      if (change === "compact") compact[0]++;
+      if (change === "digest") digest.update("row");
       if (change !== "harmless") return;
+      file.write("row");
       agent._calls++;
       own.push(results.length, total);
       cache.push(tokens++);

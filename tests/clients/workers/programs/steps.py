@@ -8,6 +8,7 @@ import asyncio
 import contextvars
 import dataclasses
 import functools
+import hashlib
 import inspect
 import io
 import itertools
@@ -15,6 +16,7 @@ import json
 import logging
 import os
 import signal
+import sqlite3
 import time
 from collections import UserDict
 from concurrent.futures import FIRST_COMPLETED, ThreadPoolExecutor, wait
@@ -32,6 +34,11 @@ app = App()
 tasks = {}
 tokens = itertools.count()
 module_cache = []
+
+
+@dataclasses.dataclass(slots=True)
+class Compact:
+    count: int = 0
 
 
 @dataclasses.dataclass
@@ -150,8 +157,13 @@ class Interpreter:
         counts, rows, stats = dict.fromkeys(range(size), 0), [{"n": 0} for _ in range(size)], Stats()
         output = io.StringIO()
         pages = iter([1, 2]) if change == "pages" else None
+        file = Path(os.devnull).open("r" if change == "file" else "a")  # noqa: SIM115
+        checksum = hashlib.sha256() if change == "digest" else None
+        cursor = sqlite3.connect(":memory:", check_same_thread=False).cursor()
+        if change == "cursor":
+            cursor.execute("VALUES (1), (2)")
 
-        def make_change(given):
+        def make_change(given, compact=Compact(), digest=checksum):  # noqa: B008
             nonlocal total
             own = []
             match change:
@@ -179,7 +191,17 @@ class Interpreter:
                     stats.count += 1
                 case "pages":
                     next(pages)
+                case "file":
+                    file.readline()
+                case "cursor":
+                    cursor.fetchone()
+                case "compact":
+                    compact.count += 1
+                case "digest":
+                    digest.update(b"row")
                 case "harmless":
+                    file.write("row")
+                    cursor.execute("VALUES (1)")
                     agent._calls += 1
                     own.append(len(results))
                     given.append(1)

@@ -48,7 +48,8 @@ def _any(value: object) -> object:
         return _list(_any, value)
     if isinstance(value, Mapping):
         return _dict(_any, value)
-    raise ValueError(f"{type(value).__name__} is not a JSON type, so it needs an annotation")
+    remedy = "so it needs an annotation, or a conversion where only JSON is allowed"
+    raise ValueError(f"{type(value).__name__} is not a JSON type, {remedy}")
 
 
 def _scalar(kind: type, value: object) -> object:

@@ -1,6 +1,7 @@
 /** The variables of a run that a function captures. A resume creates them again, and so loses their changes. */
 
 import { EventEmitter } from "node:events";
+import { Duplex } from "node:stream";
 import { types } from "node:util";
 
 import { scopesOf, type Closure } from "./closures.js";
@@ -201,6 +202,11 @@ function isCollection(value: unknown): value is Collection {
   return Array.isArray(value) || types.isMap(value) || types.isSet(value);
 }
 
+/** Leaves out a `Buffer`, which is often only reused. */
+function isNumbers(value: unknown): value is Float64Array {
+  return types.isTypedArray(value) && !Buffer.isBuffer(value);
+}
+
 export function isPlain(value: unknown): value is object {
   if (typeof value !== "object" || value === null) return false;
   if (types.isProxy(value) || types.isModuleNamespaceObject(value)) return false;
@@ -211,12 +217,16 @@ export function isPlain(value: unknown): value is object {
 
 /** An instance of another class, or an object with methods, may be a client, whose inner objects change themselves. */
 function isContainer(value: unknown): value is object {
-  if (isCollection(value) || types.isDate(value)) return true;
+  if (isCollection(value) || types.isDate(value) || isNumbers(value)) return true;
   return isPlain(value) && !itemsOf(value).some((it) => typeof it === "function");
 }
 
+/** Includes whatever else advances unseen: a cursor, a file, a stream that is no connection, and a hash. */
 function isIterator(value: unknown): value is object {
-  return typeof value === "object" && !types.isProxy(value) && ITERATOR.test(Object.prototype.toString.call(value));
+  if (typeof value !== "object" || value === null || types.isProxy(value)) return false;
+  const { next, constructor } = value as { next?: unknown; constructor?: { name: string } };
+  if (typeof next === "function") return next.length === 0 || Symbol.iterator in value || Symbol.asyncIterator in value;
+  return ADVANCING.test(constructor?.name ?? "") || (Symbol.asyncIterator in value && !(value instanceof Duplex));
 }
 
 /** A connection or a stream changes its public fields itself. */
@@ -226,12 +236,13 @@ function hasFields(value: unknown): value is object {
 }
 
 function sizeOf(container: object): number {
+  if (isNumbers(container)) return container.length;
   if (!isCollection(container)) return Object.keys(container).length;
   return Array.isArray(container) ? container.length : container.size;
 }
 
 function itemsOf(container: object): unknown[] {
-  if (Array.isArray(container)) return Array.from(container);
+  if (Array.isArray(container) || isNumbers(container)) return Array.from(container);
   if (types.isDate(container)) return [container.getTime()];
   if (isCollection(container)) return [...container.keys(), ...container.values()];
   const keys = Object.keys(container);
@@ -245,7 +256,7 @@ export function valuesOf(owner: object, keys: Iterable<string>): unknown[] {
 
 const WORD = /[\p{IDS}$_][\p{IDC}$]*/gu;
 const COMMENT_OR_STRING = /\/\/.*|\/\*[^]*?\*\/|"(\\.|[^"\\\n])*"|'(\\.|[^'\\\n])*'|`(\\[^]|[^`\\])*`/g;
-const ITERATOR = /Generator|Iterator/;
+const ADVANCING = /^(FileHandle|ReadableStream\w+Reader|Hash|Hmac)$/;
 /** Matches the title of a scope in a function that has a name. */
 const NAMED = /\((?!anonymous\))/;
 /** The number of items that are compared for one variable. Of further containers, only the sizes are. */

@@ -4,12 +4,12 @@ import inspect
 import sys
 import sysconfig
 from collections import Counter, OrderedDict, defaultdict, deque
-from collections.abc import Iterable, Iterator
+from collections.abc import AsyncIterator, Iterable, Iterator
 from contextlib import suppress
 from enum import Enum
 from functools import lru_cache, partial
-from io import BytesIO, StringIO
-from types import BuiltinMethodType, CellType, FunctionType, MethodType, SimpleNamespace
+from io import BytesIO, IOBase, StringIO
+from types import BuiltinMethodType, CellType, FunctionType, MemberDescriptorType, MethodType, SimpleNamespace
 from typing import Any, NamedTuple
 
 from .saved import MISSING
@@ -17,8 +17,6 @@ from .saved import MISSING
 _CONTAINERS = {list, tuple, set, dict, deque, bytearray, Counter, OrderedDict, defaultdict}
 _LIBRARIES = ("site-packages", "dist-packages", sysconfig.get_path("stdlib"), __file__.rpartition("tasks")[0])
 """An object of a library may be a client or a logger, which changes itself."""
-_ITERATORS = ("builtins", "itertools", "csv", "_csv")
-"""The modules of the iterators that have no use but to advance, unlike a file or a database's cursor."""
 _ITEMS_MAX = 100_000
 """The number of items that are compared for one variable. Of further containers, only the sizes are."""
 _ITEMS_PER_ROUND = 100
@@ -68,8 +66,15 @@ class Captures:
         return contents
 
     def is_iterator_of_run(self, value: object) -> bool:
+        """Includes whatever else advances unseen: a file that is not appended to, a cursor with rows, and a hash."""
         kind = type(value)
-        return kind.__module__ in _ITERATORS and issubclass(kind, Iterator) and id(value) not in self._lasting
+        if id(value) in self._lasting or kind in (StringIO, BytesIO):
+            return False
+        if issubclass(kind, IOBase):
+            return "a" not in str(getattr(value, "mode", "")) and value not in (sys.stdout, sys.stderr)
+        if hasattr(kind, "fetchone"):
+            return getattr(value, "description", ()) is not None
+        return issubclass(kind, Iterator | AsyncIterator) or hasattr(kind, "hexdigest")
 
     def _walk(self, function: object, followed: set[int], *, is_of_task: bool) -> Iterator[Variable]:
         if id(function) in followed or (id(function) in self._lasting and not is_of_task):
@@ -89,6 +94,7 @@ class Captures:
             # A decorator's wrapper of a module's function has the name of that function.
             if "<locals>" in function.__qualname__ or is_of_task:
                 variables = list(map(Variable, function.__code__.co_freevars, function.__closure__ or ()))
+                variables += _defaults_of(function)
             # A function that a factory has made for a module captures that factory's variables.
             for used in map(function.__globals__.get, function.__code__.co_names if is_of_task else ()):
                 if type(used) is FunctionType and used.__closure__:
@@ -108,19 +114,19 @@ class Snapshot:
     """The variables that a function captures, as they are now. Many rounds take no longer if they are large."""
 
     def __init__(self, captures: Captures, function: object) -> None:
-        self._captures = captures
         self._variables = []
         for variable in captures.variables_of(function):
             contents = captures.contents_of(variable.value)
             interval = 1 + sum(len(items) for _, _, items in contents if items) // _ITEMS_PER_ROUND
-            self._variables.append((variable, variable.value, contents, interval))
+            is_iterator = captures.is_iterator_of_run(variable.value)
+            self._variables.append((variable, variable.value, is_iterator, contents, interval))
         self._rounds = -1
 
     def find_change(self, *, is_last: bool) -> str | None:
         """The name of a variable that has another value or other contents. No iterator shows if it has advanced."""
         self._rounds += 1
-        for variable, value, contents, interval in self._variables:
-            if not _is_same(variable.value, value) or self._captures.is_iterator_of_run(value):
+        for variable, value, is_iterator, contents, interval in self._variables:
+            if is_iterator or not _is_same(variable.value, value):
                 return variable.name
             for container, size, items in contents if is_last or self._rounds % interval == 0 else ():
                 if _size_of(container) != size or (items and not all(map(_is_same, _items_of(container), items))):
@@ -145,6 +151,13 @@ def _arguments_of(call: "partial[Any]") -> list[Variable]:
     return [Variable(name, CellType(value)) for name, value in (positional | call.keywords).items()]
 
 
+def _defaults_of(function: FunctionType) -> list[Variable]:
+    code = function.__code__
+    names = reversed(code.co_varnames[: code.co_argcount])
+    defaults = dict(zip(names, reversed(function.__defaults__ or ()), strict=False)) | (function.__kwdefaults__ or {})
+    return [Variable(name, CellType(value)) for name, value in defaults.items()]
+
+
 def _size_of(container: Any) -> int:
     """An object has none, since it may add an attribute to cache a value."""
     if type(container) in (StringIO, BytesIO):
@@ -154,8 +167,14 @@ def _size_of(container: Any) -> int:
 
 def _items_of(container: Any) -> list[object]:
     if type(container) not in _CONTAINERS:
-        return [it for name, it in getattr(container, "__dict__", {}).copy().items() if not name.startswith("_")]
+        slots = {name: getattr(container, name, None) for name in _slots_of(type(container))}
+        attributes = slots | getattr(container, "__dict__", {})
+        return [it for name, it in attributes.items() if not name.startswith("_")]
     return [*container, *container.values()] if isinstance(container, dict) else list(container)
+
+
+def _slots_of(kind: type) -> list[str]:
+    return [name for base in kind.__mro__ for name, it in vars(base).items() if type(it) is MemberDescriptorType]
 
 
 def _is_same(first: object, second: object) -> bool:
