@@ -20,8 +20,6 @@ pub(crate) struct Checkpoints {
     /// Whether a topic was deleted since the journal was last erased.
     pub(super) erases_journal: bool,
     pub(super) next_erasure_at: MonotonicTime,
-    /// The log index of the last erasure, until a later checkpoint has released the files. No journal is kept for peers meanwhile.
-    pub(super) erasing_through: Option<u64>,
     /// The file size of the last durable checkpoint, in bytes; 0 before the first.
     pub(super) last_bytes: u64,
     /// The number of files that it had to sync.
@@ -141,7 +139,6 @@ impl Checkpoints {
     /// Notes that the checkpoint being written is durable.
     pub(crate) fn note_written(&mut self, log_index: u64, written: CheckpointWritten) {
         assert_eq!(self.writing.take(), Some(log_index), "one checkpoint is written at a time");
-        self.erasing_through.take_if(|through| *through < self.durable);
         self.durable = log_index;
         self.terms.1 = self.terms.0;
         self.commits.1 = Some(self.commits.0);

@@ -47,14 +47,12 @@ impl Checkpoints {
 
         self.erases_journal = false;
         self.next_erasure_at = now.monotonic.after_ms(ERASURE_INTERVAL_MS);
-        self.erasing_through = Some(base.replica.applied_log_index());
         self.release_with(base, Spares::Erase);
         self.request(now.monotonic.after_ms(self.removal_delay_ms()));
     }
 
     fn release_with(&self, base: &mut Base, spares: Spares) {
-        let keeps_none = base.disk.is_low || self.erasing_through.is_some();
-        let keep_bytes = if keeps_none { 0 } else { base.config.kept_journal_bytes(base.has_peers()) };
+        let keep_bytes = if base.disk.is_low { 0 } else { base.config.kept_journal_bytes(base.has_peers()) };
         base.outputs.push(Output::ReleaseJournal { log_index: self.durable, keep_bytes, spares });
     }
 

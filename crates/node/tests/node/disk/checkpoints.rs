@@ -31,17 +31,7 @@ fn journal_files(rig: &Rig) -> Vec<String> {
 
 #[test]
 fn deleted_topic_leaves_nothing_in_the_journal() {
-    check_erasure(0);
-}
-
-#[test]
-fn deleted_topic_leaves_nothing_in_the_journal_that_is_kept_for_peers() {
-    check_erasure(1 << 19);
-}
-
-fn check_erasure(journal_keep_bytes: u64) {
-    let mut rig = Rig::start(&MemoryDisk::new(), RigOptions { journal_keep_bytes, ..options() }).expect("a fresh disk");
-    rig.connect(CONNECTION);
+    let mut rig = rig();
     let [topic, other] = ["orders", "other"].map(|name| rig.declare(name, 1).expect("no crash"));
     rig.request(CONNECTION, vec![publish(other, 0, 1..2, b"")]).expect("no crash");
     for _ in 0..200 {
@@ -59,13 +49,8 @@ fn check_erasure(journal_keep_bytes: u64) {
     rig.advance(12_000).expect("no crash");
     assert_eq!(holders(&rig), [""; 0]);
 
-    for _ in 0..200 {
-        rig.request(CONNECTION, vec![publish(other, 0, 1..2, b"")]).expect("no crash");
-    }
-    assert_eq!(rig.releases.last().map(|(_, keep_bytes, _)| *keep_bytes), Some(journal_keep_bytes));
-
     let rig = Rig::start(&rig.disk.after_power_loss(7), RigOptions { now: rig.now, ..options() }).expect("it recovers");
-    assert_eq!(rig.node.shard().state().topics[&other].partitions[0].last_seq, Seq::new(201));
+    assert_eq!(rig.node.shard().state().topics[&other].partitions[0].last_seq, Seq::FIRST);
 }
 
 #[test]
