@@ -26,7 +26,7 @@ enum Property {
     OthersLeave,
     /// The attempt of a delivery counts the failures since the last step that succeeded.
     Attempts,
-    /// A job that is canceled after its run can finish that run, and has no other.
+    /// A job that is canceled after its run can finish that run, and has no other. One that has superseded a leased job is not canceled.
     LastRun,
     /// Every job ends if each delivery is acked.
     Progress,
@@ -209,8 +209,18 @@ impl Task {
         }
 
         let seq = *self.history.rng.pick(&unsettled);
-        let is_running = self.status(seq).state == JobState::Leased;
-        self.jobs.get_mut(&seq).unwrap().is_last_run = true;
+        let before = self.status(seq).state;
+        let is_running = before == JobState::Leased;
+
+        // A job that would run in place of a leased one must stay.
+        let stands_in = self.history.shard.state().groups[&QUEUE].partitions[0].follows_lease(seq);
+        let job = self.jobs[&seq].job;
+        let is_replaced = |(other, it): (&Seq, &Known)| {
+            it.job.key == job.key && it.job.is_unique && self.status(*other).state == JobState::Leased
+        };
+        self.expect(Property::LastRun, !stands_in || (job.is_unique && self.jobs.range(..seq).any(is_replaced)));
+
+        self.jobs.get_mut(&seq).unwrap().is_last_run |= !stands_in;
         self.run(&Command::ChangeJob(ChangeJob {
             topic: TOPIC,
             group: "default".to_owned(),
@@ -221,7 +231,7 @@ impl Task {
         }));
 
         let is_marked = self.history.shard.state().groups[&QUEUE].partitions[0].is_canceled_after_run(seq);
-        let expected = if is_running { JobState::Leased } else { JobState::Settled };
+        let expected = if is_running || stands_in { before } else { JobState::Settled };
         self.expect(Property::LastRun, self.status(seq).state == expected && is_marked == is_running);
     }
 
