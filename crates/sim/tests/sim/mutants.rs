@@ -124,6 +124,6 @@ fn seeds_with_parents_detect_bugs_in_starts_and_waits() {
 
 const LIMIT_BUGS: [(Mutant, u64, &str); 3] = [
     (Mutant::LeaseLimitExceeded, 33, "but max_leases is"),
-    (Mutant::KeyLimitSparesRetries, 1154, "but max_leases_per_key is"),
+    (Mutant::KeyLimitSparesRetries, 1232, "but max_leases_per_key is"),
     (Mutant::DemandOmitsRetries, 1000, "but the demand is 0"),
 ];
