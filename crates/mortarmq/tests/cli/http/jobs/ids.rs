@@ -40,7 +40,7 @@ fn id_never_selects_another_job() {
     mail.delete().expect(204);
     let mail = mail.api.create("mail", json!({"partitions": 1}));
     let current = enqueue(&mail);
-    let unpublished = format!("{}9", &current[..current.len() - 1]);
+    let unpublished = format!("{}{}", &current[..current.len() - 1], if current.ends_with('9') { '8' } else { '9' });
 
     for (job, status) in [(&*foreign, 404), (&deleted, 404), (&unpublished, 404), ("/v1/jobs/0:1", 400)] {
         mail.api.get(job).expect(status);
