@@ -46,7 +46,7 @@ def connections(monkeypatch):
 def test_async_waits_share_four_connections(app, connections):
     task = app.task(lambda: None, name="task")
     task.enqueue()
-    batches = [[it.id for it in app.client.publish_batch("task", [{}] * 1000)] for _ in range(5)]
+    batches = [[it.id for it in app.client.publish_batch("task", [{}] * 200)] for _ in range(25)]
 
     async def main():
         waits = asyncio.gather(*(app.job(it).aresult(50) for ids in batches for it in ids), return_exceptions=True)
