@@ -60,7 +60,7 @@ func (c client) route(kind, pattern string, count int) {
 // the socket before the caller of Close has seen the reply.
 func closeConnections(url string, count int) {
 	failures := 0
-	for index := 0; index < count; index++ {
+	for range count {
 		connection := must(amqp.Dial(url))
 		closed := connection.NotifyClose(make(chan *amqp.Error, 1))
 		must(connection.Channel())

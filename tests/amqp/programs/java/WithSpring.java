@@ -26,7 +26,7 @@ public class WithSpring {
     template = new RabbitTemplate(factory);
   }
 
-  public static void main(String[] arguments) throws InterruptedException {
+  static void main(String[] arguments) throws InterruptedException {
     var program = new WithSpring(arguments[0]);
     try {
       program.run();
@@ -39,12 +39,12 @@ public class WithSpring {
 
   void run() throws InterruptedException {
     template.convertAndSend(admin.declareQueue(new Queue("spring.hello")), "world");
-    System.out.println("hello: " + template.receiveAndConvert("spring.hello", 30_000));
+    IO.println("hello: " + template.receiveAndConvert("spring.hello", 30_000));
 
     var first = listen(admin.declareQueue(new Queue("spring.work")));
     var second = listen("spring.work");
     List.of("1", "2", "3", "4").forEach(body -> template.convertAndSend("spring.work", body));
-    System.out.println("work: " + take(first, 2) + " | " + take(second, 2));
+    IO.println("work: " + take(first, 2) + " | " + take(second, 2));
 
     route("fanout", "", 3);
     route("direct", "b.x", 1);
@@ -58,7 +58,7 @@ public class WithSpring {
         return reply;
       });
     });
-    System.out.println("rpc: " + template.convertSendAndReceive(requests, "ping"));
+    IO.println("rpc: " + template.convertSendAndReceive(requests, "ping"));
   }
 
   void route(String kind, String pattern, int count) throws InterruptedException {
@@ -69,7 +69,7 @@ public class WithSpring {
     admin.declareBinding(BindingBuilder.bind(queue).to(exchange).with(pattern).noargs());
 
     List.of("a.x", "b.x", "a.y").forEach(key -> template.convertAndSend(kind, key, key));
-    System.out.println(kind + ": " + take(listen(queue.getName()), count));
+    IO.println(kind + ": " + take(listen(queue.getName()), count));
   }
 
   BlockingQueue<String> listen(String queue) {
