@@ -27,9 +27,14 @@ export function isObject(value: unknown): value is Record<string, unknown> {
   return kindOf(value) === "Object";
 }
 
-/** In Jest, the errors of Node.js are of another realm, and so no instances of `Error`. */
+/** In Jest, the errors of Node.js are no instances of `Error`. In Bun, `Error.isError` refuses a `DOMException`. */
 export function isError(value: unknown): value is Error {
-  return value instanceof Error || types.isNativeError(value);
+  return value instanceof Error || Error.isError(value);
+}
+
+/** JavaScript programs also pass `null` for an option that is not set, although its type has no `null`. */
+export function withoutNull<T>(option: T | null | undefined): T | undefined {
+  return option ?? undefined;
 }
 
 export function isIntegerIn(value: number, least: number, most = Infinity): boolean {

@@ -5,7 +5,7 @@
  */
 
 import { context, propagation, ROOT_CONTEXT, SpanKind, SpanStatusCode, trace } from "@opentelemetry/api";
-import type { Attributes, Context, Link, Span, SpanOptions, Tracer, TracerProvider } from "@opentelemetry/api";
+import type { Attributes, Context, Link, Span, SpanOptions, Tracer } from "@opentelemetry/api";
 
 import { isError } from "./checks.js";
 import { MortarMQError, Postpone } from "./errors.js";
@@ -31,7 +31,7 @@ interface Stored {
 export class OpenTelemetry implements Tracing {
   readonly #tracer: Tracer;
 
-  constructor(tracerProvider: TracerProvider = trace.getTracerProvider()) {
+  constructor(tracerProvider = trace.getTracerProvider()) {
     this.#tracer = tracerProvider.getTracer("mortarmq");
     outboxTracing.addSpanContext = withActiveContext;
   }

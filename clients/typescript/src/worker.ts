@@ -2,7 +2,7 @@
 
 import { inspect } from "node:util";
 
-import { checkNames, isError, isIntegerIn } from "./checks.js";
+import { checkNames, isError, isIntegerIn, withoutNull } from "./checks.js";
 import { nodesOf, type Client } from "./client/index.js";
 import { failureSettlement, isVerdict, suspiciousResultCheck, truncate } from "./consumer/handler.js";
 import type { Consumer, Options } from "./consumer/index.js";
@@ -57,7 +57,7 @@ export class Worker {
     checkNames(options, WORKER_OPTIONS);
     const { group = "default", concurrency = 1, prefetch = 0, leaseMs, graceMs = 25_000 } = options;
     const { duplicates = 0, logger = console } = options;
-    const handlerTimeoutMs = options.handlerTimeoutMs ?? undefined;
+    const handlerTimeoutMs = withoutNull(options.handlerTimeoutMs);
     if (typeof handler !== "function") throw new TypeError("the handler must be a function");
     if (handler.length > 1) {
       throw new TypeError("the handler gets no callback, and its return is the ack; write async (message) => { ... }");

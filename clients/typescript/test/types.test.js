@@ -148,7 +148,7 @@ test("the compiler checks inputs and results", async (t) => {
   const tsc = startNode(
     t,
     directory,
-    join(PACKAGE, "node_modules/typescript/bin/tsc"),
+    join(PACKAGE, "node_modules/@typescript/native/bin/tsc"),
     ...flags.split(" "),
     "program.ts",
   );

@@ -2,7 +2,7 @@
 
 import { setTimeout as sleep } from "node:timers/promises";
 
-import { checkFlag, checkNames, checkNoOptions, checkNoTimestamp, isObject } from "../checks.js";
+import { checkFlag, checkNames, checkNoOptions, checkNoTimestamp, isObject, withoutNull } from "../checks.js";
 import { JobConflictError, OutcomeUnknownError, UnavailableError, type MortarMQError } from "../errors.js";
 import { wholeMs } from "../message.js";
 import type { Nodes } from "../nodes.js";
@@ -135,7 +135,7 @@ export function listJobs(
 ): AsyncGenerator<Job, void> {
   checkNames(options, ["group", "includeMessages"]);
   if (typeof state !== "string") throw new TypeError("state must be pending, delayed, retrying, running or dead");
-  const query = { state, group: options.group ?? undefined, include_messages: options.includeMessages?.toString() };
+  const query = { state, group: withoutNull(options.group), include_messages: options.includeMessages?.toString() };
   return paged(nodes, { method: "GET", path: path(topic, "jobs"), query }, "jobs");
 }
 
@@ -156,7 +156,7 @@ export async function changeJobs(
     path: `/jobs/${action}`,
     body: {
       ids: jobs.map(idOf),
-      group: options.group ?? undefined,
+      group: withoutNull(options.group),
       delay_ms: action === "reschedule" ? 0 : undefined,
       ...flags,
     },
@@ -200,7 +200,7 @@ function parse(args: unknown[], names: (keyof AnyOptions)[]): { request: Request
   const [options = {}, surplus] = args.slice(isById ? 1 : 2) as [AnyOptions?, unknown?];
   checkNames(options, names);
   if (isById) checkNoOptions(surplus);
-  return { request: { method: "GET", path: route, query: { group: options.group ?? undefined } }, options };
+  return { request: { method: "GET", path: route, query: { group: withoutNull(options.group) } }, options };
 }
 
 export function pathOfId(id: string): string {

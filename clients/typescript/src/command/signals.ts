@@ -41,7 +41,7 @@ export class HeldSignals {
     const emitter = process as { emit: (event: string, ...args: unknown[]) => unknown };
     const { emit } = emitter;
     for (const name of ["SIGTERM", "SIGINT"] as const) {
-      const preloaded = (process as NodeJS.EventEmitter).rawListeners(name) as NodeJS.SignalsListener[];
+      const preloaded = process.rawListeners(name);
       process.removeAllListeners(name);
       emitter.emit = (event, ...args) => {
         if (event === name) this.add(name);

@@ -58,7 +58,7 @@ export function checkOptions(options: TaskOptions & { schema?: unknown }): void 
   ]);
   const { schema, timeoutMs = 1, debounceMs = 1 } = options;
 
-  if (schema !== undefined && !("~standard" in Object(schema))) {
+  if (schema !== undefined && !("~standard" in (Object(schema) as object))) {
     throw new TypeError("schema must be a Standard Schema validator, such as one of zod 3.24 or later");
   }
   if (!isIntegerIn(timeoutMs, 1, 2 ** 31 - 1))

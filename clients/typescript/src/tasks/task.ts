@@ -140,7 +140,8 @@ export function createTask(
   async function enqueue(input: unknown, options: EnqueueOptions | OutboxEnqueueOptions = {}): Promise<unknown> {
     checkNoOptions(arguments[2]);
     // Even an undefined connection counts, so that it fails instead of enqueuing outside the transaction.
-    if ("connection" in Object(options)) return producer.insert(app.client, input, options as OutboxEnqueueOptions);
+    if ("connection" in (Object(options) as object))
+      return producer.insert(app.client, input, options as OutboxEnqueueOptions);
     return producer.enqueue(app.client, input, options);
   }
 

@@ -26,6 +26,7 @@ const followers = new WeakMap<object, () => void>();
 
 /** `await`, `then` and the combinators all read a promise's `constructor`. */
 const FOLLOWED = Object.create(Promise.prototype, {
+  // eslint-disable-next-line @typescript-eslint/no-base-to-string -- This describes a property, and is no constructor.
   constructor: {
     get(this: object): PromiseConstructor {
       followers.get(this)?.();

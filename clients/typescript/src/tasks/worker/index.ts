@@ -1,6 +1,6 @@
 /** The worker of an app. It has a dispatcher of its own, or serves that of the command. */
 
-import { isIntegerIn } from "../../checks.js";
+import { isIntegerIn, withoutNull } from "../../checks.js";
 import { nodesOf, type Client } from "../../client/index.js";
 import type { Parent } from "../../command/protocol.js";
 import type { Declaration } from "../../dispatcher/declarer.js";
@@ -69,7 +69,7 @@ export class TaskWorker {
 
     this.#client = client;
     this.#registry = registry;
-    this.#tasks = registry.select(options.tasks ?? undefined);
+    this.#tasks = registry.select(withoutNull(options.tasks));
     this.#concurrency = concurrency;
     this.#graceMs = graceMs;
     this.#hasLogger = logger !== console;
