@@ -11,7 +11,7 @@ import { json } from "node:stream/consumers";
 import { ConflictError, InvalidRequestError, JobConflictError, NotFoundError } from "mortarmq";
 import { z } from "zod";
 
-import { app, countWords, Text } from "./tasks.js";
+import { app, countWords, Text } from "./tasks.ts";
 
 type Reply = [status: number, body: object];
 

@@ -52,8 +52,7 @@ export function outageLogOf(nodes: Nodes): OutageLog | undefined {
 
 /** Logs the outages of these nodes until the returned function is called. */
 export function logOutages(nodes: Nodes, logger: Logger): () => void {
-  const log = logs.get(nodes) ?? new OutageLog(nodes.urls.length);
-  logs.set(nodes, log);
+  const log = logs.getOrInsertComputed(nodes, () => new OutageLog(nodes.urls.length));
   log.loggers.push(logger);
 
   return () => {

@@ -32,10 +32,9 @@ const COPIES = {
   required: Object.assign({}, ...ENTRIES.map(require)),
 };
 
-test("require needs no support for ES modules, and gives the same names", async (t) => {
-  const flags = process.features.require_module ? ["--no-experimental-require-module"] : [];
+test("require needs no support for ES modules, which Jest lacks, and gives the same names", async (t) => {
   const program = `console.log(JSON.stringify(${JSON.stringify(ENTRIES)}.map((it) => Object.keys(require(it)).sort())))`;
-  const child = startNode(t, installed, ...flags, "--eval", program);
+  const child = startNode(t, installed, "--no-require-module", "--eval", program);
   assert.equal(await child.exited, 0, child.output);
 
   const imported = await Promise.all(ENTRIES.map(async (name) => Object.keys(await import(name))));

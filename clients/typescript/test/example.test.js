@@ -3,20 +3,17 @@ import { readFileSync } from "node:fs";
 import { join } from "node:path";
 import { test } from "node:test";
 
-import typescript from "typescript";
-
 import { COMMAND, PACKAGE, startNode, writeFiles } from "./support-tasks.js";
 import { client, newTopic, until } from "./support.js";
 
-function compile(name) {
-  const source = readFileSync(join(PACKAGE, "../../examples/web-app-ts", name), "utf8");
-  return typescript.transpile(source, { module: "esnext", target: "es2022" });
+function read(name) {
+  return readFileSync(join(PACKAGE, "../../examples/web-app-ts", name), "utf8");
 }
 
 test("the web application", async (t) => {
-  const directory = writeFiles(t, { "server.js": compile("server.ts"), "tasks.js": compile("tasks.ts") });
-  const server = startNode(t, directory, "server.js");
-  startNode(t, directory, COMMAND, "tasks.js");
+  const directory = writeFiles(t, { "server.ts": read("server.ts"), "tasks.ts": read("tasks.ts") });
+  const server = startNode(t, directory, "server.ts");
+  startNode(t, directory, COMMAND, "tasks.ts");
   await until(() => server.output.endsWith("\n"));
 
   const call = async (method, path, body, headers) => {

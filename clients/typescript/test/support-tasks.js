@@ -2,14 +2,13 @@ import { spawn } from "node:child_process";
 import { once } from "node:events";
 import { mkdirSync, mkdtempSync, rmSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
-import { fileURLToPath } from "node:url";
 
 import { Client } from "mortarmq";
 import { App } from "mortarmq/tasks";
 
 import { broker, client, serve, until } from "./support.js";
 
-export const PACKAGE = fileURLToPath(new URL("..", import.meta.url));
+export const PACKAGE = join(import.meta.dirname, "../");
 export const COMMAND = join(PACKAGE, "dist/command/main.js");
 
 let names = 0;
@@ -56,9 +55,8 @@ export async function work(t, app, options) {
 
 /** A promise with its `open`, for a job that must wait for the test. */
 export function gate() {
-  let open;
-  const opened = new Promise((resolve) => (open = resolve));
-  return Object.assign(opened, { open });
+  const { promise, resolve } = Promise.withResolvers();
+  return Object.assign(promise, { open: resolve });
 }
 
 /** The number of long polls that wait for a topic. */

@@ -1,29 +1,12 @@
 import assert from "node:assert/strict";
-import { subscribe } from "node:diagnostics_channel";
-import { once, setMaxListeners } from "node:events";
+import { once } from "node:events";
 import { createServer } from "node:http";
 import { buffer } from "node:stream/consumers";
-import { after, afterEach, beforeEach } from "node:test";
+import { after } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
 
 import { Worker } from "mortarmq";
 import { Broker } from "mortarmq/testing";
-
-// The first releases of Node.js 20 run a file's `after` only when nothing keeps the process alive, as a broker does.
-if (/^v20\.[0-7]\./.test(process.version)) {
-  const children = [];
-  subscribe("child_process", (message) => children.push(message.process));
-  const callOnBrokers = (method) => () => {
-    // The first child is the file's broker, and a restart has the same arguments.
-    const brokers = children.filter((child) => `${child.spawnargs}` === `${children[0].spawnargs}`);
-    for (const handle of brokers.flatMap((child) => [child, ...child.stdio])) handle[method]();
-  };
-  // They also leak a listener at each run of a hook, and tests that watch the console would see the warning.
-  setMaxListeners(100);
-  beforeEach(callOnBrokers("ref"));
-  afterEach(callOnBrokers("unref"));
-  after(callOnBrokers("ref"));
-}
 
 // Many tests reach it through a proxy, or from a child process.
 process.env.MORTARMQ_TEST_REAL_BROKER = "1";

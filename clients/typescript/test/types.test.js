@@ -143,7 +143,7 @@ const PROGRAM = `
 
 test("the compiler checks inputs and results", async (t) => {
   const directory = writeFiles(t, { "program.ts": PROGRAM });
-  const flags = "--ignoreConfig --noEmit --strict --skipLibCheck --target es2022 --module nodenext --types node";
+  const flags = "--ignoreConfig --noEmit --strict --skipLibCheck --target es2025 --module nodenext --types node";
 
   const tsc = startNode(
     t,

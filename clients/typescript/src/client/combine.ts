@@ -54,7 +54,7 @@ export class Combiner {
   }
 
   #open(target: string, send: (body: string) => Promise<Sent>): Batch {
-    const pending = this.#pending.get(target) ?? [];
+    const pending = this.#pending.getOrInsert(target, []);
     // A full batch is not waited for, so no call waits for more than one request.
     const previous = pending.at(-1);
     const { ended, release } = endOf(previous?.isOpen ? undefined : previous);
@@ -79,7 +79,6 @@ export class Combiner {
     const messagesMax = Math.min(MANY * 2 ** pending.length, MESSAGES_MAX);
     const batch: Batch = { messages: [], messagesMax, size: 0, isOpen: true, release, sent: run() };
     pending.push(batch);
-    this.#pending.set(target, pending);
     return batch;
   }
 }

@@ -15,10 +15,8 @@ export function redirected(client: Client): Client {
   const { urls, timeoutMs, tracing } = nodesOf(client);
   if (urls.every((url) => brokers.includes(url))) return client;
 
-  const clients = substitutes.get(newest) ?? new WeakMap<Client, Client>();
-  const substitute = clients.get(client) ?? testClient({ urls: newest, token: "", timeoutMs, tracing });
-  substitutes.set(newest, clients.set(client, substitute));
-  return substitute;
+  const clients = substitutes.getOrInsertComputed(newest, () => new WeakMap());
+  return clients.getOrInsertComputed(client, () => testClient({ urls: newest, token: "", timeoutMs, tracing }));
 }
 
 /** A client of a test broker, which has no TLS, even if the environment has a CA and does not list that broker. */

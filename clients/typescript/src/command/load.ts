@@ -29,12 +29,12 @@ async function load(file: string): Promise<{ default?: Record<string, unknown> }
     if (!TYPESCRIPT_ERRORS.includes(code) || !/\.[cm]?tsx?$/.test(file)) throw error;
 
     throw new UsageError(
-      `Node.js ${process.versions.node} cannot load ${file}: ${message}\n` +
+      `Node.js cannot load ${file}: ${message}\n` +
         "Pass the compiled .js file, or install tsx and run:\n\n" +
-        `  NODE_OPTIONS="--import tsx" node_modules/.bin/mortarmq-worker ${file}\n\n` +
-        "Node.js 22.18 and later load TypeScript that has no enums or other syntax that needs compiling.",
+        `  NODE_OPTIONS="--import tsx" node_modules/.bin/mortarmq-worker ${file}`,
     );
   }
 }
 
+/** Node.js only strips types. It loads no JSX, and no syntax that needs compiling, such as an enum. */
 const TYPESCRIPT_ERRORS = ["ERR_UNKNOWN_FILE_EXTENSION", "ERR_UNSUPPORTED_TYPESCRIPT_SYNTAX"];

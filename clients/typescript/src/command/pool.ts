@@ -196,7 +196,7 @@ export class ProcessPool implements Pool {
   }
 
   async abandon(): Promise<void> {
-    const busy = [...this.#processes].filter(({ jobs }) => [...jobs.values()].some((job) => !job.isDecided));
+    const busy = [...this.#processes].filter(({ jobs }) => jobs.values().some((job) => !job.isDecided));
     for (const process of busy) this.#kill(process);
     await Promise.all(busy.map(({ child }) => child.ended));
   }
@@ -225,7 +225,7 @@ export class ProcessPool implements Pool {
     }
 
     if (this.#hasRoom() || this.#count((process) => !takesJobs(process)) > 0) return;
-    const serving = [...this.#processes].find(({ state }) => state === "serving");
+    const serving = this.#processes.values().find(({ state }) => state === "serving");
     if (serving) this.#retire(serving, "mortarmq-worker: a job that must run alone needs the place of a process", now);
   }
 
@@ -399,12 +399,11 @@ export class ProcessPool implements Pool {
     if (process.state !== "retired") return;
     const { jobs, deaths, deadline } = process;
     // Only this process has the errors of these jobs, but it does not wait out an outage for them.
-    const awaitsBroker = [...deaths.values()].some((job) => job.isDead === undefined && !job.task.isUnavailable);
+    const awaitsBroker = deaths.values().some((job) => job.isDead === undefined && !job.task.isUnavailable);
     if (jobs.size === 0 && awaitsBroker) return;
 
     if (jobs.size === 0) this.#exit(process, now);
-    else if (deadline < Infinity && (now >= deadline || [...jobs.values()].every((job) => job.isStuck)))
-      this.#kill(process);
+    else if (deadline < Infinity && (now >= deadline || jobs.values().every((job) => job.isStuck))) this.#kill(process);
   }
 
   #exit(process: Process, now: number): void {

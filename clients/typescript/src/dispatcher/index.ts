@@ -174,7 +174,7 @@ export class Dispatcher {
   }
 
   #isSettled(): boolean {
-    return ![...this.#jobs.held].some((job) => job.isDecided);
+    return !this.#jobs.held.values().some((job) => job.isDecided);
   }
 
   /** How many jobs to ask for now. No two requests may fill the same slots. */

@@ -43,7 +43,7 @@ export class Registry {
   add(task: Definition): void {
     if (this.tasks.has(task.name)) throw new TypeError(`the app already has a task named ${task.name}`);
     onDeclare.get(task.handler)?.(task.name);
-    if ([...this.workers].some(({ tasks }) => !tasks)) {
+    if (this.workers.values().some(({ tasks }) => !tasks)) {
       warn(`the task ${task.name} is not served, because the worker has already started`);
     }
     this.tasks.set(task.name, task);

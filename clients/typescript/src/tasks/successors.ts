@@ -7,12 +7,10 @@ import { GROUP } from "./options.js";
 
 /** Returns the last job of the chain when it has ended. After `timeoutMs`, it returns the job that it has reached. */
 export async function waitForLast(client: Client, id: string, timeoutMs: number, signals: AbortSignal[]): Promise<Job> {
-  const state = states.get(client) ?? {
+  const { results, known } = states.getOrInsertComputed(client, () => ({
     results: new Results(nodesOf(client), GROUP),
     known: new Map<string, string>(),
-  };
-  states.set(client, state);
-  const { results, known } = state;
+  }));
 
   const startedAt = performance.now();
   const passed: string[] = [];

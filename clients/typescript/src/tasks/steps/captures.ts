@@ -25,8 +25,7 @@ export class Captures {
   /** Only the first run of a task searches the functions that it uses, which takes milliseconds. */
   static of(taskFunctions: readonly object[]): Captures {
     const [first = Captures] = taskFunctions;
-    const captures = byTask.get(first) ?? new Captures();
-    byTask.set(first, captures);
+    const captures = byTask.getOrInsertComputed(first, () => new Captures());
     for (const it of taskFunctions) captures.#addTask(it);
     return captures;
   }
@@ -131,7 +130,7 @@ export class Captures {
     if (end < 0) {
       // A CommonJS module is an anonymous function, and the task's own function can be one too.
       const source = sourceOf(it);
-      const isInTask = [...this.#sources.values()].some((outer) => outer.includes(source));
+      const isInTask = this.#sources.values().some((outer) => outer.includes(source));
       end = isInTask ? scopes.length : scopes.findLastIndex(({ title }) => NAMED.test(title)) + 1;
     }
     for (const scope of scopes.splice(end)) this.#addLasting(scope);
@@ -193,7 +192,7 @@ function mayBeShadowed({ name, code }: Variable): boolean {
 }
 
 function wordOf(name: string): string {
-  return String.raw`(?<![\w$])${name.replaceAll("$", "\\$&")}(?![\w$])`;
+  return String.raw`(?<![\w$])${RegExp.escape(name)}(?![\w$])`;
 }
 
 type Collection = unknown[] | Map<unknown, unknown> | Set<unknown>;

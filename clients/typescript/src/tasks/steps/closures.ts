@@ -1,7 +1,6 @@
 /** Reads the scopes around a function. JavaScript has no interface for that, but the inspector in the process does. */
 
 import type * as Inspector from "node:inspector";
-import { createRequire } from "node:module";
 import { runInThisContext } from "node:vm";
 
 export interface Closure {
@@ -21,7 +20,7 @@ let reader: typeof scopesOf | undefined;
 function connect(): typeof scopesOf {
   try {
     // An `import` would fail in a build of Node.js without the inspector, and `import()` would change the order of steps.
-    const { Session } = createRequire(process.execPath)("node:inspector") as typeof Inspector;
+    const { Session } = process.getBuiltinModule("node:inspector");
     const session = new Session();
     session.connect();
     return readerOf(session);

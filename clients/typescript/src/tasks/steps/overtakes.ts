@@ -29,8 +29,9 @@ export class Overtakes {
   watch(turn: Turn, save: (order: Order) => void): void {
     turn.onOvertaken = (overtaker) => {
       if (this.#turns.isHeld(turn)) return;
-      const latest = this.#latest.get(turn.prefix) ?? { name: hiddenName(turn.prefix + randomUUID(), "order") };
-      this.#latest.set(turn.prefix, latest);
+      const latest = this.#latest.getOrInsertComputed(turn.prefix, (prefix) => ({
+        name: hiddenName(prefix + randomUUID(), "order"),
+      }));
 
       if (!turn.onDeferred) {
         save({ ...turn.order, number: undefined, latest: latest.name });

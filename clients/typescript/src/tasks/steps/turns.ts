@@ -150,7 +150,7 @@ export class Turns {
   /** If no step has caused that, this one may have lost a race against a timer. A resume holds it until the same point. */
   awaitAgain(name: string): void {
     const mark = `$again/${name}`;
-    const turn = this.#isReacting ? undefined : [...this.#open].find((it) => it.name === name);
+    const turn = this.#isReacting ? undefined : this.#open.values().find((it) => it.name === name);
     if (!turn || turn.begun.includes(mark)) return;
 
     this.#begun.add(mark);

@@ -43,10 +43,10 @@ export async function betweenHooks(
 async function endsInTime(kind: string, run: () => unknown, { log, stopping, graceMs }: HookOptions): Promise<boolean> {
   const limitMs = Math.max(graceMs, LIMIT_MIN_MS);
   let timeout: Timeout | undefined;
-  let startTimeout = (): void => undefined;
-  const expired = new Promise<boolean>((resolve) => {
-    startTimeout = () => void (timeout = new Timeout(limitMs, resolve.bind(null, false)));
-  });
+  const { promise: expired, resolve } = Promise.withResolvers<boolean>();
+  const startTimeout = (): void => {
+    timeout = new Timeout(limitMs, resolve.bind(null, false));
+  };
   if (stopping.aborted) startTimeout();
   stopping.addEventListener("abort", startTimeout);
 

@@ -9,8 +9,7 @@ export class Repeats {
   count(job: JobFields, { action, pause }: Settlement): Error | undefined {
     if (action === "ack" || action === "committed") return undefined;
 
-    const counts = this.#counts.get(job.id) ?? { runs: 0, repeats: 0 };
-    this.#counts.set(job.id, counts);
+    const counts = this.#counts.getOrInsert(job.id, { runs: 0, repeats: 0 });
     counts.runs++;
     counts.repeats += pause ? PAUSE_REPEATS : 1;
     if (counts.repeats <= REPEATS_MAX) return undefined;

@@ -89,7 +89,7 @@ export class SavedValues {
   async stepNames(): Promise<string[]> {
     await this.#load();
     // The newest steps are the last that a resume reaches, so any of them is enough.
-    if (this.#unread.names > 0 && ![...this.#texts.keys()].some(isStepName)) await this.#loadAll();
+    if (this.#unread.names > 0 && !this.#texts.keys().some(isStepName)) await this.#loadAll();
     return [...this.#texts.keys()].filter(isStepName);
   }
 
@@ -208,7 +208,7 @@ export class SavedValues {
   }
 
   #isDropped(name: string): boolean {
-    return name.startsWith("$") && [...this.#dropped].some((prefix) => name.startsWith(prefix));
+    return name.startsWith("$") && this.#dropped.values().some((prefix) => name.startsWith(prefix));
   }
 
   /** The order of a value that leaves no room for it has a name of its own. */
