@@ -10,9 +10,9 @@ ROOT = Path(__file__).parents[2]
 
 # docs/reference/clients.md lists the versions that the stacks test.
 OLDEST_PYTHON, NEWEST_PYTHON = "3.11.17", "3.15.1"
-OLDEST_NODE, NEWEST_NODE = "20.20.2", "26.10.0"
-# The oldest supported release that conda-forge has. Its `node:test` has no `--test-timeout`, so it only runs a job.
-EARLY_NODE = "20.5.1"
+OLDEST_NODE, NEWEST_NODE = "26.1.0", "26.10.0"
+# The oldest supported release that conda-forge has.
+EARLY_NODE = OLDEST_NODE
 
 _STACKS = Path(os.environ["target"], "stacks")  # noqa: SIM112
 

@@ -12,18 +12,20 @@ from pathlib import Path
 import pytest
 
 from harness import until
-from installs import ROOT, install_once, runtime
+from installs import ROOT, install_once
 from mortarmq import Client
 
 PROGRAMS = Path(__file__).parent / "node"
+TYPES = "@types/node@26.6.13 @types/pg@8.23.1 @opentelemetry/api@1.10.0"
 STACKS = {
     "jest": "jest@30.5.2",
     "next-14": "next@14.2.35 react@18.3.1 react-dom@18.3.1",
     "next-16": "next@16.5.3 react@19.3.1 react-dom@19.3.1",
     "node-tools": (
         "publint@0.3.25 @arethetypeswrong/cli@0.18.6 esbuild@0.28.2 "
-        "typescript@5.9.3 @types/node@20.19.43 @types/pg@8.23.1 @opentelemetry/api@1.9.1"
+        f"typescript@7.1.2 {TYPES}"
     ),
+    "typescript-5": f"typescript@5.9.3 {TYPES}",
 }
 
 
@@ -78,11 +80,12 @@ def test_the_package_passes_its_linters(create, tarball):
 
 
 @pytest.mark.parametrize("module", ["commonjs", "node16"])
-def test_typescript_compiles_commonjs_for_the_oldest_node(create, module):
-    project = create("node-tools", "types")
+@pytest.mark.parametrize("stack", ["typescript-5", "node-tools"])
+def test_typescript_compiles_commonjs(create, stack, module):
+    project = create(stack, "types")
     files = ["tasks.cts", "mixed.mts"] if module == "node16" else ["tasks.cts"]
     project.run("tsc", "--strict", "--declaration", "--target", "es2022", "--module", module, "--types", "node", *files)
-    assert project.run(runtime("nodejs=20.5.1") / "node", "tasks.cjs") == "function,function,function\n"
+    assert project.run("node", "tasks.cjs") == "function,function,function\n"
 
 
 @pytest.mark.parametrize("output", ["cjs", "esm"])

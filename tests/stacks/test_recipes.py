@@ -13,7 +13,7 @@ __all__ = ["shell"]
 
 NODE_PACKAGES = (
     "fastify@5.12.10 express@5.3.0 pino@10.4.0 "
-    "@nestjs/common@12.8.0 @nestjs/core@12.8.0 reflect-metadata@0.2.2 rxjs@7.8.2 @types/node@20.19.43"
+    "@nestjs/common@12.9.0 @nestjs/core@12.9.0 reflect-metadata@0.2.2 rxjs@7.8.2 @types/node@26.6.13"
 )
 
 # Each program requests a job from its server, which is `web`, and prints the job's result.

@@ -1,4 +1,5 @@
 // Adds the files to `dist` that the compiler does not write. `dist` has ES modules, and `dist/cjs` has CommonJS.
+// Node.js can require an ES module, but Jest by default cannot, and TypeScript refuses to with `module` set to `node16`.
 
 import { existsSync, readFileSync, writeFileSync } from "node:fs";
 import { posix } from "node:path";
