@@ -86,6 +86,12 @@ for (const [subject, create, describe, expected] of [
     [true, true],
   ],
   [
+    "a SuppressedError",
+    ({ Expired }) => new SuppressedError(new Expired("one"), new RangeError("two")),
+    (error, { Expired }) => [error instanceof SuppressedError, error.error instanceof Expired, `${error.suppressed}`],
+    [true, true, "RangeError: two"],
+  ],
+  [
     "a DOMException",
     () => new DOMException("late", "TimeoutError"),
     (error) => [error instanceof DOMException, error.name, error.message, error.code],

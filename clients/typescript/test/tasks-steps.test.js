@@ -113,6 +113,23 @@ test("a direct call waits for stored jobs too", async () => {
   assert.deepEqual([first, second, third.name], [1, 3, "ResultTimeoutError"]);
 });
 
+test("a step is not replayed for another page whose input is a Temporal value", async (t) => {
+  const { app } = newApp();
+  const task = app.task(newName(), async (_input, { step }) => {
+    for (let page = (await step.load("page")) ?? 0; page < 2; page++) {
+      const day = new Temporal.PlainDate(2030, 1, page + 1);
+      await step.run("fetch", () => `${day}`);
+      await step.save("page", page + 1);
+      await step.sleep(`nap ${page}`, 1000);
+    }
+  });
+  await work(t, app);
+  await assert.rejects(
+    (await task.enqueue()).result({ timeoutMs: 30_000 }),
+    /the cursor "page" and of its input "day"/,
+  );
+});
+
 test("a mistake in a step fails at once", async (t) => {
   const one = () => 1;
   const mistakes = [
@@ -122,6 +139,9 @@ test("a mistake in a step fails at once", async (t) => {
     [(step) => step.run("a", () => new Date()), Reject],
     [(step) => step.run("a", one).then(() => step.save("a", 1)), /twice/],
     [(step) => step.sleep("a", "1h"), /delayMs must be a number/],
+    [(step) => step.sleep("a", Temporal.Duration.from("PT1H")), /delayMs must be a number/],
+    [(step) => step.sleepUntil("a", Temporal.Now.instant()), /must be a valid Date/],
+    [(step) => step.run("a", () => Temporal.Now.instant()), /cannot represent the Instant/],
     [(step) => step.loop("a", one, 0), /its state, and then a function/],
     [(step) => step.loop("a", 0, () => new Date()), /"a" cannot be saved/],
     [(step) => step.load("a", 0), /default/],

@@ -93,6 +93,32 @@ test("JSON changes no input", async () => {
   }
 });
 
+test("a Temporal value or raw JSON is refused, unless a schema restores it", async () => {
+  const at = Temporal.Instant.from("2030-01-02T03:04:05.000000006Z");
+  const { task } = define({}, fail);
+  await assert.rejects(task.enqueue({ at }), /JSON cannot represent the Instant in input\.at/);
+  await assert.rejects(task.enqueue({ id: JSON.rawJSON("1") }), /the result of JSON\.rawJSON in input\.id/);
+  await assert.rejects(task.enqueue(1, { runAt: at }), /runAt must be a valid Date/);
+  await assert.rejects(task.enqueue(1, { delayMs: Temporal.Duration.from("PT1H") }), /Duration/);
+
+  const schema = z.string().transform((text) => Temporal.Instant.from(text));
+  const restoring = define({ schema }, (input) => input.equals(at));
+  const job = await restoring.task.enqueue(at);
+  await restoring.drain();
+  assert.equal(await job.result(), true);
+});
+
+test("a job whose block and disposal both fail records both errors", async () => {
+  const { task, drain } = define({ maxAttempts: 1 }, () => {
+    using stack = new DisposableStack();
+    stack.defer(fail);
+    throw new RangeError("declined");
+  });
+  const job = await task.enqueue();
+  await drain();
+  assert.match((await job.status()).last_error, /^SuppressedError.*Caused by: Error: boom.*RangeError: declined/s);
+});
+
 test("a returned error fails the attempt", async () => {
   const { task, drain } = define({ maxAttempts: 1 }, () => new RangeError("declined"));
   const job = await task.enqueue();

@@ -40,13 +40,15 @@ export function summarize(error: unknown): string {
 
 export const UNDESCRIBABLE = "Error: the thrown value cannot be described";
 
-/** The error itself, its causes, and the parts of an `AggregateError`. A set visits what is added during the loop. */
+/** The error itself, its causes, and the parts of an `AggregateError` or a `SuppressedError`. */
 export function causesOf(error: unknown): Set<unknown> {
+  // A set visits what is added during the loop.
   const found = new Set([error]);
   for (const link of found) {
     if (!isError(link) || found.size > VISITS_MAX) continue;
     if (link.cause !== undefined) found.add(link.cause);
     if (isAggregate(link)) for (const part of link.errors) found.add(part);
+    if (isSuppressed(link)) found.add(link.error).add(link.suppressed);
   }
   return found;
 }
@@ -56,6 +58,11 @@ function isAggregate(error: Error): error is AggregateError {
     error instanceof AggregateError ||
     (error.name === "AggregateError" && "errors" in error && Array.isArray(error.errors))
   );
+}
+
+/** `using` throws one if a block and its disposal both fail. Its message tells nothing of either error. */
+function isSuppressed(error: Error): error is SuppressedError {
+  return error.name === "SuppressedError" && "error" in error && "suppressed" in error;
 }
 
 function traceOf(error: unknown): { title: string; frames: string } {

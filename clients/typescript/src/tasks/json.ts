@@ -48,6 +48,7 @@ class Copier {
     }
 
     if (Array.isArray(value)) return Array.from(value, (item, index) => this.#copyAt(index, item));
+    if (isRawJson(value)) throw this.#lossy(value);
     if (isPlain(value)) return this.#copyObject(value);
 
     const converted = hasToJson(value) ? this.#convert?.(value, [...this.#path]) : undefined;
@@ -89,12 +90,18 @@ function isPlain(value: object): value is Record<string, unknown> {
   return prototype === Object.prototype || prototype === null || Object.getPrototypeOf(prototype) === null;
 }
 
+/** The result of `JSON.rawJSON` looks like a plain object, and its copy would be sent as one. */
+function isRawJson(value: unknown): boolean {
+  return (JSON as JSON & { isRawJSON(value: unknown): boolean }).isRawJSON(value);
+}
+
 function hasToJson(value: object): value is { toJSON(): unknown } {
   return "toJSON" in value && typeof value.toJSON === "function";
 }
 
 function describe(value: unknown): string {
   if (typeof value === "number" || value === undefined) return `value ${String(value)}`;
+  if (isRawJson(value)) return "result of JSON.rawJSON";
   return (value as { constructor?: { name?: string } }).constructor?.name || kindOf(value);
 }
 

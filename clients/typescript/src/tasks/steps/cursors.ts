@@ -7,6 +7,7 @@
 
 import { types } from "node:util";
 
+import { kindOf } from "../../checks.js";
 import { VALUE_MAX } from "../json.js";
 import { canonical } from "../key.js";
 import { isPlain, valuesOf } from "./captures.js";
@@ -51,14 +52,18 @@ export function checkReplay(name: string, saved: Digests, current: Digests): voi
   throw new Refusal(`${problem}; put the cursor in its name, or move the step before \`load\``);
 }
 
-/** The text of a scalar, or of the start of a container. It is empty for any other object. */
+/** The text of a scalar or a time, or of the start of a container. It is empty for any other object. */
 function outline(value: unknown, depth = 0): string {
   if (types.isDate(value)) return String(value.getTime());
-  if (Object(value) !== value) return String(value);
+  if (Object(value) !== value || isTemporal(value)) return String(value);
   if (depth === DEPTH_MAX || !(Array.isArray(value) || isPlain(value))) return "";
 
   const keys = Array.isArray(value) ? Object.keys(value.slice(0, ITEMS_MAX)) : Object.keys(value).slice(0, ITEMS_MAX);
   return JSON.stringify(valuesOf(value, keys).map((it) => outline(it, depth + 1)));
+}
+
+function isTemporal(value: unknown): boolean {
+  return !types.isProxy(value) && kindOf(value).startsWith("Temporal.");
 }
 
 function findDifference(saved: Record<string, string>, current: Record<string, string>): string | undefined {
