@@ -1,6 +1,6 @@
 # Image of the web application and its worker. compose.yaml builds it from the root of the repository.
 
-FROM python:3.13-slim
+FROM python:3.15-slim
 COPY clients/python /tmp/client
 RUN pip install --no-cache-dir /tmp/client flask gunicorn
 # A new volume inherits the owner of this directory.

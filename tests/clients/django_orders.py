@@ -12,14 +12,14 @@ from django.conf import settings
 from django.db import connection, transaction
 
 settings.configure(
-    INSTALLED_APPS=["mortarmq.django", "django_tasks"],
+    INSTALLED_APPS=["mortarmq.django"],
     DATABASES={"default": json.loads(os.environ["DATABASE"])},
     TASKS={"default": {"BACKEND": "mortarmq.django.tasks.Backend", "OPTIONS": {"lease": 3}}},
 )
 django.setup()
 
 from django.core.management import call_command  # noqa: E402
-from django_tasks import task  # noqa: E402
+from django.tasks import task  # noqa: E402
 
 from mortarmq.django import tasks  # noqa: E402
 

@@ -47,7 +47,7 @@ def resize(): pass
 
 DJANGO_GUIDE = "docs/clients/django.md"
 DJANGO_ADDITIONS = {
-    "mysite/settings.py": 'INSTALLED_APPS += ["shop", "django_tasks"]\nALLOWED_HOSTS = ["testserver"]\n',
+    "mysite/settings.py": 'INSTALLED_APPS += ["shop"]\nALLOWED_HOSTS = ["testserver"]\n',
     "mysite/urls.py": 'from shop.views import pay\nurlpatterns += [path("pay/<int:order_id>", pay)]\n',
     "shop/models.py": """
 class Payment(models.Model):
@@ -380,9 +380,6 @@ def django_site(shell, tmp_path):
         with (tmp_path / name).open("a") as file:
             file.write(text)
 
-    # The page's instructions for the backport, which the tests use.
-    for file in tmp_path.rglob("*.py"):
-        file.write_text(re.sub(r"(?<!\.)django\.tasks", "django_tasks", file.read_text()))
     shell.run("python manage.py makemigrations shop")
     shell.run("python manage.py migrate")
 

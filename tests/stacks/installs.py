@@ -9,7 +9,7 @@ from pathlib import Path
 ROOT = Path(__file__).parents[2]
 
 # docs/reference/clients.md lists the versions that the stacks test.
-OLDEST_PYTHON, NEWEST_PYTHON = "3.11.17", "3.15.1"
+PYTHON = "3.15.1"
 OLDEST_NODE, NEWEST_NODE = "26.1.0", "26.10.0"
 # The oldest supported release that conda-forge has.
 EARLY_NODE = OLDEST_NODE
@@ -32,18 +32,18 @@ def runtime(package: str) -> Path:
     return install_once(package.replace("=", "-"), "", script) / "env/bin"
 
 
-def python_with(name: str, version: str, *arguments: str) -> Path:
+def python_with(name: str, *arguments: str) -> Path:
     """The interpreter of a virtual environment. The arguments go to `pip install`, in the root of the repository."""
-    python = shlex.quote(str(runtime(f"python={version}") / "python"))
+    python = shlex.quote(str(runtime(f"python={PYTHON}") / "python"))
     script = f'{python} -m venv "$1" && "$1/bin/pip" install --quiet --no-compile {shlex.join(arguments)}'
     lists = "".join((ROOT / it).read_text() for it in arguments if it.endswith(".txt"))
     return install_once(name, lists, script) / "bin/python"
 
 
-def python_stack(name: str, version: str, *packages: str) -> Path:
+def python_stack(name: str, *packages: str) -> Path:
     """The interpreter of a virtual environment with these packages and the client's dependencies."""
     dependencies = tomllib.loads((ROOT / "clients/python/pyproject.toml").read_text())["project"]["dependencies"]
-    return python_with(name, version, "--constraint", "tests/stacks/constraints.txt", *dependencies, *packages)
+    return python_with(name, "--constraint", "tests/stacks/constraints.txt", *dependencies, *packages)
 
 
 def node_packages(directory: Path) -> Path:

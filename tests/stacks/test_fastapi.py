@@ -6,18 +6,15 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from pathlib import Path
 
-import pytest
-
 from harness import until
 from harness.nodes import free_port, request
-from installs import NEWEST_PYTHON, OLDEST_PYTHON, python_stack
+from installs import python_stack
 
 HERE = Path(__file__).parent
 
 
-@pytest.mark.parametrize("version", [OLDEST_PYTHON, NEWEST_PYTHON])
-def test_routes_get_results_across_a_restart_of_the_broker(version, node, start):
-    python = python_stack(f"fastapi-{version}", version, "fastapi==0.170.10", "uvicorn[standard]==0.58.0")
+def test_routes_get_results_across_a_restart_of_the_broker(node, start):
+    python = python_stack("fastapi", "fastapi==0.171.0", "uvicorn[standard]==0.59.1")
     port = free_port()
     server = start(python, "-m", "uvicorn", "fastapi_app:api", "--host", "127.0.0.1", "--port", str(port), cwd=HERE)
     start(python, "-m", "mortarmq", "worker", "fastapi_app:queue", cwd=HERE)

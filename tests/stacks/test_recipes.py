@@ -6,7 +6,7 @@ import shlex
 import pytest
 
 from clients.test_manual import RECIPES, direct_calls, shell
-from installs import OLDEST_PYTHON, ROOT, install_once, python_stack
+from installs import ROOT, install_once, python_stack
 from mortarmq import Client
 
 __all__ = ["shell"]
@@ -69,7 +69,7 @@ def node_project(shell, tmp_path):
 
 
 def fastapi_python():
-    return python_stack("recipes-python", OLDEST_PYTHON, "fastapi==0.170.10", "httpx==0.29.0", "pytest==9.2.0")
+    return python_stack("recipes-python", "fastapi==0.171.0", "httpx==0.29.0", "pytest==9.2.0")
 
 
 def test_fastapi(shell):

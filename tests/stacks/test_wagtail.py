@@ -9,14 +9,9 @@ import pytest
 
 from harness import until
 from harness.postgres import PASSWORD
-from installs import NEWEST_PYTHON, OLDEST_PYTHON, ROOT, python_stack
+from installs import ROOT, python_stack
 
-# The maintained releases, each with another release of django-tasks.
-STACKS = {
-    "7.0.10": (OLDEST_PYTHON, "Django==5.2.20 django-tasks==0.7.0 django-treebeard==4.8.0 draftjs_exporter==5.2.0"),
-    "7.4.5": (OLDEST_PYTHON, "Django==5.2.20 django-tasks==0.10.0 django-treebeard==5.3.1 draftjs_exporter==5.2.0"),
-    "8.1.1": (NEWEST_PYTHON, "Django==6.1.4 django-tasks==0.12.0 django-treebeard==5.3.1 draftjs_exporter==7.3.2"),
-}
+PACKAGES = "wagtail==8.1.1 Django==6.1.4 django-tasks==0.12.0 django-treebeard==5.3.1 draftjs_exporter==7.3.2"
 DOCUMENTS = 100
 
 
@@ -24,11 +19,9 @@ def documented_settings():
     return re.search(r"^# mysite/settings.py\n(.*?)^```", (ROOT / "docs/clients/django.md").read_text(), re.M | re.S)[1]
 
 
-@pytest.mark.parametrize("release", STACKS)
 @pytest.mark.parametrize("mode", ["plain", "atomic_requests", "sqlite"])
-def test_renamed_documents_are_found(release, mode, node, start, outbox, tmp_path):
-    version, packages = STACKS[release]
-    python = python_stack(f"wagtail-{release}", version, f"wagtail=={release}", "psycopg[binary]", *packages.split())
+def test_renamed_documents_are_found(mode, node, start, outbox, tmp_path):
+    python = python_stack("wagtail", "psycopg[binary]", *PACKAGES.split())
     subprocess.run([python.with_name("wagtail"), "start", "mysite"], cwd=tmp_path, check=True)
     site = tmp_path / "mysite"
 
@@ -40,8 +33,6 @@ def test_renamed_documents_are_found(release, mode, node, start, outbox, tmp_pat
             settings.write(f"DATABASES = {{'default': {database}}}\n")
             # Wagtail's search needs this on PostgreSQL.
             settings.write("INSTALLED_APPS += ['django.contrib.postgres']\n")
-        if "Django==5" in packages:
-            settings.write("INSTALLED_APPS += ['django_tasks']\n")
 
     variables = {
         "MORTARMQ_URL": node.url,

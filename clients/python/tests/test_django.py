@@ -1,4 +1,4 @@
-"""The backend for Django's tasks, and `idempotent` on the ORM. Before Django 6, they run with the backport."""
+"""The backend for Django's tasks, and `idempotent` on the ORM. With `USES_BACKPORT`, they use `django_tasks`."""
 
 import logging
 import os
@@ -21,7 +21,7 @@ from django.test import override_settings
 from django.utils.connection import ConnectionProxy
 
 from django_project.fixtures import *  # noqa: F403
-from django_project.fixtures import errors, outcome, status
+from django_project.fixtures import errors, outcome
 from harness import until
 from mortarmq import Reject, Worker
 from mortarmq.django.db import idempotent
@@ -29,12 +29,12 @@ from mortarmq.django.db import idempotent
 
 def test_result(tasks, queues):
     result = tasks.divide.using(priority=-100).enqueue(6, b=3)
-    assert (status(result), status(tasks.divide.get_result(result.id))) == ("READY", "READY")
+    assert (result.status, tasks.divide.get_result(result.id).status) == ("READY", "READY")
     queues.drain()
 
     found = tasks.divide.get_result(result.id)
-    assert (status(found), found.return_value, errors(found)) == ("SUCCESSFUL", 2, [])
-    assert getattr(found, "attempts", 1) == 1
+    assert (found.status, found.return_value, errors(found)) == ("SUCCESSFUL", 2, [])
+    assert found.attempts == 1
     assert (found.args, found.kwargs, found.task.priority) == ([6], {"b": 3}, -100)
     assert found.enqueued_at <= found.started_at <= found.finished_at <= datetime.now(UTC) + timedelta(minutes=1)
 
@@ -43,12 +43,12 @@ def test_failure(tasks, queues):
     result = tasks.divide.enqueue(1, 0)
     queues.drain(raise_errors=False)
     result.refresh()
-    assert (status(result), getattr(result, "attempts", 1), result.finished_at) == ("READY", 1, None)
+    assert (result.status, result.attempts, result.finished_at) == ("READY", 1, None)
 
     queues.drain(skip_delays=True, raise_errors=False)
     result.refresh()
     ((kind, text),) = errors(result)
-    assert (status(result), getattr(result, "attempts", 2), kind) == ("FAILED", 2, ZeroDivisionError)
+    assert (result.status, result.attempts, kind) == ("FAILED", 2, ZeroDivisionError)
     assert "return a / b" in text
 
 
@@ -68,7 +68,7 @@ def test_dead_job_outlasts_its_retention(tasks, queues, block):
 
     assert found.enqueued_at == result.enqueued_at
     queues.job(job["id"]).retry()
-    assert status(tasks.divide.get_result(result.id)) == "READY"
+    assert tasks.divide.get_result(result.id).status == "READY"
 
 
 @pytest.mark.parametrize("propagates", [True, False])
@@ -138,9 +138,7 @@ def test_get_result_equals_the_result_of_enqueue(tasks, queues, block):
     assert any(result.enqueued_at.microsecond for result in results)
 
 
-def test_times_without_time_zones(tasks, queues, framework):
-    if not hasattr(framework.base, "TaskContext"):
-        pytest.skip("django-tasks 0.7 refuses a naive run_after")
+def test_times_without_time_zones(tasks, queues):
     with override_settings(USE_TZ=False):
         result = tasks.echo.using(run_after=datetime.now() + timedelta(hours=1)).enqueue(1)
         assert tasks.echo.get_result(result.id) == result
@@ -158,8 +156,6 @@ def test_job_of_another_producer_has_the_time_of_the_broker(tasks, queues):
 
 
 def test_context(tasks, queues):
-    if "takes_context" not in tasks.FEATURES:
-        pytest.skip("django-tasks 0.7 has no context")
     result = tasks.describe.enqueue()
     queues.drain()
 
@@ -167,16 +163,14 @@ def test_context(tasks, queues):
     assert result.return_value == {"id": result.id, "attempt": 1}
 
 
-def test_queue_and_signals(tasks, queues, framework, signals):
-    # Before 0.9, django-tasks refuses bytes.
-    result = tasks.echo.enqueue({1: (b"a" if hasattr(framework.base, "TASK_MIN_PRIORITY") else "a",)})
+def test_queue_and_signals(tasks, queues, signals):
+    result = tasks.echo.enqueue({1: (b"a",)})
     queues.drain()
 
     result.refresh()
     assert result.return_value == {"1": ["a"]}
     assert queues.job(result.id).status()["topic"] == "django.mail"
-    started = ["RUNNING"] if hasattr(framework.signals, "task_started") else []
-    assert [seen["status"] for _, seen in signals] == ["READY", *started, "SUCCESSFUL"]
+    assert [seen["status"] for _, seen in signals] == ["READY", "RUNNING", "SUCCESSFUL"]
 
 
 @pytest.mark.parametrize(
@@ -204,7 +198,7 @@ def test_signal_agrees_with_the_stored_result(tasks, configure, signals, behavio
     for attempt, expected in enumerate(statuses):
         queues.drain(skip_delays=attempt > 0, raise_errors=False)
         result.refresh()
-        assert status(result) == expected
+        assert result.status == expected
         assert signals[-1] == ("task_finished", outcome(result))
     assert len(tasks.calls) == len(statuses)
 
@@ -225,7 +219,7 @@ def test_signal_agrees_after_middleware_and_with_a_follow_up(tasks, configure, s
         result = tasks.behave.enqueue(behavior)
         queues.drain(raise_errors=False)
         result.refresh()
-        assert (status(result), signals[-1]) == ("FAILED", ("task_finished", outcome(result)))
+        assert (result.status, signals[-1]) == ("FAILED", ("task_finished", outcome(result)))
 
 
 @pytest.mark.parametrize("error", [OSError, SystemExit])
@@ -248,7 +242,7 @@ def test_unknown_results(tasks, queues, framework):
     for result_id in ("", "nonsense", never_issued, queues.client.publish("other", 1).id):
         with pytest.raises(framework.ResultDoesNotExist):
             tasks.divide.get_result(result_id)
-    with pytest.raises(getattr(framework.exceptions, "TaskResultMismatch", framework.ResultDoesNotExist)):
+    with pytest.raises(framework.exceptions.TaskResultMismatch):
         tasks.urgent.get_result(tasks.divide.enqueue(1).id)
 
 
@@ -303,7 +297,7 @@ def test_keyboard_interrupt_fails_only_its_job(tasks, queues, worker):
     worker()
     for result in interrupted:
         until(lambda result=result: result.refresh() or result.is_finished)
-        assert (status(result), errors(result)[0][0]) == ("FAILED", KeyboardInterrupt)
+        assert (result.status, errors(result)[0][0]) == ("FAILED", KeyboardInterrupt)
     assert queues.job(tasks.echo.enqueue(1).id).result(30) == 1
 
 
@@ -409,9 +403,8 @@ class TestIdempotent:
                 charge(order)
         assert payments.count() == 0
 
-    def test_context_of_a_task_is_not_compared(self, database, tasks):
-        if not (context := getattr(import_module("mortarmq.django._framework").base, "TaskContext", None)):
-            pytest.skip("this release of django-tasks has no context")
+    def test_context_of_a_task_is_not_compared(self, database, framework):
+        context = framework.base.TaskContext
         charge = idempotent(key=lambda _: 1, using=database, scope="context")(lambda it: it.task_result)
         assert [charge(context(task_result=number)) for number in (1, 2)] == [1, 1]
 

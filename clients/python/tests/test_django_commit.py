@@ -27,7 +27,7 @@ from django.db.transaction import TransactionManagementError
 from django.test import modify_settings
 
 from django_project.fixtures import *  # noqa: F403
-from django_project.fixtures import errors, outcome, status
+from django_project.fixtures import errors, outcome
 from harness import until
 from mortarmq import Client, InvalidRequestError, NotFoundError, OutcomeUnknownError, Outgoing
 from mortarmq.tasks import App, JobFailedError, step
@@ -274,7 +274,7 @@ def test_view_needs_no_broker(tasks, run, note, mortarmq_broker, caplog, databas
     mortarmq_broker.kill()
     with transaction.atomic(database):
         result, job = tasks.echo.enqueue(1), note.enqueue(2)
-    assert status(tasks.echo.get_result(result.id)) == "READY"
+    assert tasks.echo.get_result(result.id).status == "READY"
     with pytest.raises(TimeoutError, match="still waits in the database"):
         job.result(0)
     until(lambda: "jobs wait in the table" in caplog.text)
@@ -292,7 +292,7 @@ def test_refused_job_stays_and_blocks_no_other(tasks, queues, unsent, caplog):
     until(lambda: len(unsent()) == 1)
     queues.drain()
     refused = tasks.echo.get_result(results[2].id)
-    assert (tasks.calls, status(refused), errors(refused)[0][0]) == ([1, 2, 3], "FAILED", InvalidRequestError)
+    assert (tasks.calls, refused.status, errors(refused)[0][0]) == ([1, 2, 3], "FAILED", InvalidRequestError)
     assert [refused.id in it.getMessage() for it in caplog.records if it.levelno == logging.ERROR] == [True]
     with pytest.raises(InvalidRequestError, match="has refused"):
         queues.job(refused.id).result()
@@ -546,21 +546,12 @@ def test_forked_command_sends_its_jobs_before_it_exits(queues, unsent):
 def test_drain_runs_the_jobs_of_jobs_in_the_transaction_of_a_test(tasks, queues, unsent):
     with rolled_back():
         result = tasks.echo_in_atomic.enqueue(1)
-        assert (queues.drain(), tasks.calls, status(tasks.echo_in_atomic.get_result(result.id))) == (
+        assert (queues.drain(), tasks.calls, tasks.echo_in_atomic.get_result(result.id).status) == (
             2,
             [1],
             "SUCCESSFUL",
         )
     assert (unsent(), queues.drain()) == ([], 0)
-
-
-def test_task_of_an_old_backport_can_stay_out_of_the_transaction(tasks, run):
-    if "enqueue_on_commit" not in tasks.FEATURES:
-        pytest.skip("only django-tasks before 0.10 has the option")
-    with rolled_back():
-        tasks.urgent.enqueue()
-        tasks.at_once.enqueue()
-    assert run() == ["at_once"]
 
 
 @pytest.mark.parametrize("options", [[], ["--parallel", "2"]])

@@ -7,7 +7,7 @@ import pytest
 from django.db import transaction
 
 from django_project.fixtures import *  # noqa: F403
-from django_project.fixtures import outcome, status
+from django_project.fixtures import outcome
 from harness import until
 from mortarmq.tasks import Reject, TaskWorker
 from mortarmq.tasks._worker.dispatcher import Receive
@@ -117,7 +117,7 @@ def test_worker_command_announces_the_end(tasks, queues, worker, tmp_path, monke
 
     until(lambda: file.exists() and file.read_text().endswith("\n"))
     result.refresh()
-    assert status(result) == ("FAILED" if behavior == "crashes" else "SUCCESSFUL")
+    assert result.status == ("FAILED" if behavior == "crashes" else "SUCCESSFUL")
     assert json.loads(file.read_text()) == outcome(result)
 
 
@@ -163,7 +163,7 @@ def test_steps_start_django_tasks_and_a_suspension_is_no_end(tasks, configure, f
     later = tasks.echo_later.enqueue("later")
     queues.drain(raise_errors=True)
     parent.refresh()
-    assert (status(parent), outcome(parent)["errors"], finished()) == ("READY", [], ["SUCCESSFUL"] * 2)
+    assert (parent.status, outcome(parent)["errors"], finished()) == ("READY", [], ["SUCCESSFUL"] * 2)
 
     queues.drain(skip_delays=True, raise_errors=True)
     parent.refresh()

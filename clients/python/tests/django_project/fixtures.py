@@ -1,4 +1,4 @@
-"""The fixtures of the Django tests, which run on every supported release of the tasks framework."""
+"""The fixtures of the Django tests, which run on `django.tasks` and on its backport."""
 
 import subprocess
 import sys
@@ -27,28 +27,20 @@ __all__ = [
     "worker",
 ]
 
-_OLD_STATUSES = {"NEW": "READY", "SUCCEEDED": "SUCCESSFUL"}
-
-
-def status(result):
-    return _OLD_STATUSES.get(result.status, str(result.status))
-
 
 def errors(result):
-    """The class and the text of each. With django-tasks 0.7, a result has one at most."""
-    if hasattr(result, "errors"):
-        return [(error.exception_class, error.traceback) for error in result.errors]
-    return [(result._exception_class, result._traceback)] if result._traceback else []
+    """The class and the text of each."""
+    return [(error.exception_class, error.traceback) for error in result.errors]
 
 
 def outcome(result):
     """The parts of a result on which a signal and `get_result` must agree."""
     return {
         "id": result.id,
-        "status": status(result),
+        "status": str(result.status),
         "errors": [[kind.__name__, text] for kind, text in errors(result)],
         "value": result._return_value,
-        "attempts": getattr(result, "attempts", None),
+        "attempts": result.attempts,
         "enqueued_at": str(result.enqueued_at),
         "run_after": str(result.task.run_after),
         "is_finished": result.finished_at is not None,

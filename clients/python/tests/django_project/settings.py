@@ -1,8 +1,6 @@
 import os
 
-import django
-
-USES_BACKPORT = django.VERSION < (6,) or "USES_BACKPORT" in os.environ
+USES_BACKPORT = "USES_BACKPORT" in os.environ
 INSTALLED_APPS = ["django_project", "mortarmq.django", *(["django_tasks"] if USES_BACKPORT else [])]
 DEFAULT_AUTO_FIELD = "django.db.models.AutoField"
 USE_TZ = True

@@ -1,4 +1,3 @@
-import inspect
 import json
 import os
 import time
@@ -22,7 +21,6 @@ else:
     from django.tasks.signals import task_finished
 
 calls = []
-FEATURES = inspect.signature(task).parameters
 
 if "FINISHED_FILE" in os.environ:
 
@@ -49,18 +47,9 @@ def echo(value):
     return value
 
 
-if "takes_context" in FEATURES:
-
-    @task(takes_context=True)
-    def describe(context):
-        return {"id": context.task_result.id, "attempt": context.attempt}
-
-
-if "enqueue_on_commit" in FEATURES:
-
-    @task(enqueue_on_commit=False)
-    def at_once():
-        calls.append("at_once")
+@task(takes_context=True)
+def describe(context):
+    return {"id": context.task_result.id, "attempt": context.attempt}
 
 
 @task

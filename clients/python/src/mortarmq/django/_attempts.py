@@ -33,10 +33,9 @@ def run(sender: type, client: Client, result: base.TaskResult[..., Any]) -> obje
     _start(execution, client, result)
     # A timeout, middleware, a cancel or the size of the value can still change how the attempt ends.
     finish = execution.on_stored = functools.partial(_finish, sender, execution, result, copy_context())
-    if hasattr(signals, "task_started"):
-        signals.task_started.send_robust(sender, task_result=result)
+    signals.task_started.send_robust(sender, task_result=result)
 
-    context = [base.TaskContext(task_result=result)] if getattr(result.task, "takes_context", False) else []
+    context = [base.TaskContext(task_result=result)] if result.task.takes_context else []
     try:
         value = result.task.call(*context, *result.args, **result.kwargs)
     except BaseException as error:
@@ -101,7 +100,7 @@ def _finish(
 def _apply(settlement: Settlement, execution: Execution, result: base.TaskResult[..., Any]) -> None:
     job, now = execution.message, _results.to_datetime(time.time())
     # A step that has succeeded makes this attempt the first.
-    worker_ids = getattr(result, "worker_ids", [])[-job.attempt :]
+    worker_ids = result.worker_ids[-job.attempt :]
     _results.update(result, worker_ids=worker_ids)
     if settlement.action == "postpone":
         _results.update(result, status=READY, worker_ids=worker_ids[:-1])

@@ -3,15 +3,12 @@
 from __future__ import annotations
 
 import builtins
-import dataclasses
 import json
 import re
-from contextlib import suppress
 from datetime import UTC, datetime
 from typing import Any, ParamSpec, TypeVar
 
 from django.conf import settings
-from django.utils.module_loading import import_string
 
 from .. import Client, Message, errors, views
 from ..tasks import JobFailedError, ResultUnavailableError
@@ -28,8 +25,6 @@ ENQUEUED_AT = "django-enqueued-at"
 RUN_AFTER = "django-run-after"
 """A header. The broker keeps only the next due time of a job."""
 
-_FIELDS = {field.name for field in dataclasses.fields(base.TaskResult)}
-"""They differ between the releases of the backport."""
 _END_STAGES = ("acked", "dead", "dropped")
 _REDRIVE_SOURCE = re.compile(r"from sequence (\d+) of (\S+)")
 
@@ -46,28 +41,26 @@ def to_datetime(timestamp: float) -> datetime:
 def new_result(task: base.Task[P, R], backend: str, message: Message) -> base.TaskResult[P, R]:
     """The result of a job that has not started."""
     call = message.json()
-    fields: dict[str, Any] = {
-        "task": task,
-        "id": message.headers.get(_result_ids.HEADER, message.id),
-        "status": READY,
-        "enqueued_at": to_datetime(int(message.headers.get(ENQUEUED_AT, message.timestamp * 1000)) / 1000),
-        "started_at": None,
-        "finished_at": None,
-        "last_attempted_at": None,
-        "args": call["args"],
-        "kwargs": call["kwargs"],
-        "backend": backend,
-        "errors": [],
-        "worker_ids": [],
-        "metadata": {},
-    }
-    return base.TaskResult(**{name: value for name, value in fields.items() if name in _FIELDS})
+    return base.TaskResult(
+        task=task,
+        id=message.headers.get(_result_ids.HEADER, message.id),
+        status=READY,
+        enqueued_at=to_datetime(int(message.headers.get(ENQUEUED_AT, message.timestamp * 1000)) / 1000),
+        started_at=None,
+        finished_at=None,
+        last_attempted_at=None,
+        args=call["args"],
+        kwargs=call["kwargs"],
+        backend=backend,
+        errors=[],
+        worker_ids=[],
+    )
 
 
 def update(result: base.TaskResult[..., Any], **fields: object) -> None:
     """A `TaskResult` is frozen, and Django's own backends change it like this too."""
-    for name in fields.keys() & _FIELDS:
-        object.__setattr__(result, name, fields[name])
+    for name, value in fields.items():
+        object.__setattr__(result, name, value)
 
 
 def set_error(result: base.TaskResult[..., Any], text: str) -> None:
@@ -80,14 +73,7 @@ def set_error(result: base.TaskResult[..., Any], text: str) -> None:
     elif "." not in name or " " in name:
         name = "builtins.Exception"
 
-    if "errors" in _FIELDS:
-        update(result, errors=[base.TaskError(exception_class_path=name, traceback=text)])
-        return
-
-    # django-tasks 0.7 has the class itself.
-    update(result, _exception_class=Exception, _traceback=text)
-    with suppress(ImportError):
-        update(result, _exception_class=import_string(name))
+    update(result, errors=[base.TaskError(exception_class_path=name, traceback=text)])
 
 
 def set_end(result: base.TaskResult[..., Any], job: views.Job) -> bool:

@@ -136,9 +136,7 @@ class Backend(BaseTaskBackend):
         message = self._message_of(task, call)
         queue = self._queues[task.queue_name]
 
-        # Before 0.10, django-tasks lets a task stay out of transactions.
-        joins = getattr(task, "enqueue_on_commit", None) is not False
-        if joins and (connection := _transactions.choose(self._database, _DATABASE_OPTION)):
+        if connection := _transactions.choose(self._database, _DATABASE_OPTION):
             rows = _django.rows()
             message.id = message.headers[_result_ids.HEADER] = rows.new_id(connection.alias)
             outgoing = Outgoing(call, **_options_of(task, message))
@@ -184,10 +182,6 @@ class Backend(BaseTaskBackend):
             with suppress(LookupError, NotFoundError, InvalidRequestError):
                 return self._app.job(_result_ids.find_job_id(self._app.client, topic, result_id))
         raise ResultDoesNotExist(result_id)
-
-    def save_metadata(self, result_id: str, metadata: dict[str, Any]) -> None:
-        """Only django-tasks 0.11 has metadata."""
-        raise NotImplementedError("this backend does not store metadata; return it from the task")
 
     def _create_app(self) -> tuple[App, dict[str, _Queue]]:
         connection = {name: value for name, value in self.options.items() if name in _CLIENT_OPTIONS}
