@@ -41,7 +41,7 @@ class Load(NamedTuple):
     action: str
     size: int
 
-    def compared(self) -> "Load":
+    def compared(self) -> Load:
         if self.action == "steps":
             return self._replace(size=self.size // 10)
         return self._replace(queue=PEERS[self.language], action="work" if self.action == "middleware" else self.action)

@@ -29,7 +29,7 @@ ORDER_SCHEMA = {
 }
 
 # The rate of each phase, in messages per second.
-Rates = dict[str, float]
+type Rates = dict[str, float]
 
 
 class TlsNode(Node):

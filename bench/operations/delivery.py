@@ -20,7 +20,7 @@ from typing import Any
 from harness.consumers import TOPIC, WAIT_MS, HttpConsumer, WireConsumer
 from harness.nodes import Node, request, running
 
-Connect = Callable[[Node], WireConsumer | HttpConsumer]
+type Connect = Callable[[Node], WireConsumer | HttpConsumer]
 
 CONSUMERS: dict[str, Connect] = {
     "shared, push": partial(WireConsumer, is_exclusive=False, pulls=False),

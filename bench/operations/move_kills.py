@@ -34,7 +34,7 @@ def shards(node: Node) -> Any:
     """The listing of the shards, or `None` while one has no leader."""
     try:
         view = node.http("GET", "/v1/cluster/shards").json()
-    except (AssertionError, ConnectionError):
+    except AssertionError, ConnectionError:
         return None
     return view if all(shard["leader_id"] is not None for shard in view["shards"]) else None
 

@@ -11,7 +11,7 @@ from importlib import metadata
 from pathlib import Path
 from typing import Any
 
-Crate = dict[str, Any]
+type Crate = dict[str, Any]
 
 NOTICE_NAME = re.compile(r"(licen[cs]e|copying|copyright|notice|unlicense)\b(?!.*\.(rs|yml)$)", re.IGNORECASE)
 RULE = "=" * 100

@@ -22,7 +22,7 @@ from support.frames import Peer
 
 pytestmark = pytest.mark.skipif("AMQP_URL" in os.environ, reason="specific to MortarMQ")
 
-LogIn = Callable[..., Any]
+type LogIn = Callable[..., Any]
 REPLY_TO = "amq.rabbitmq.reply-to"
 PASSWORD = "a password for tests"
 TOKENS = [

@@ -17,7 +17,7 @@ TYPESCRIPT = Path(__file__).parents[2] / "clients/typescript"
 NODE_JS = ("node", "--input-type=module", "--eval")
 CONNECT, DECLARE, OK = 0x01, 0x02, 0x09
 
-Settings = Mapping[str, object]
+type Settings = Mapping[str, object]
 
 
 def cli(node: Node, name: str, settings: Settings, flags: tuple[str, ...] = ()) -> None:

@@ -45,7 +45,7 @@ def write(numbers):
                         place(db, number)
                 return
         # The commit of a killed writer may arrive after its successor has looked.
-        except (psycopg.OperationalError, psycopg.errors.UniqueViolation):
+        except psycopg.OperationalError, psycopg.errors.UniqueViolation:
             time.sleep(0.1)
     raise TimeoutError("the database stays down")
 

@@ -3,15 +3,12 @@
 import os
 import time
 from collections.abc import Callable
-from typing import TypeVar
-
-T = TypeVar("T")
 
 # The programs that a test starts stand for those of production, and use the nodes of this package.
 os.environ["MORTARMQ_TEST_REAL_BROKER"] = "1"
 
 
-def until(condition: Callable[[], T | None], timeout_s: float = 40, interval_s: float = 0.05) -> T:
+def until[T](condition: Callable[[], T | None], timeout_s: float = 40, interval_s: float = 0.05) -> T:
     """Polls until the condition returns a true value, and returns that value."""
     deadline = time.monotonic() + timeout_s
     while not (value := condition()):

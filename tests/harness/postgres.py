@@ -21,7 +21,7 @@ PASSWORD = "correct-horse"
 class Postgres:
     """Listens on loopback and on a Unix socket, and requires `PASSWORD`. With a primary, it is a standby of that."""
 
-    def __init__(self, directory: Path, primary: "Postgres | None" = None) -> None:
+    def __init__(self, directory: Path, primary: Postgres | None = None) -> None:
         self.directory = directory
         self.port = free_port()
         self.process: subprocess.Popen[bytes] | None = None

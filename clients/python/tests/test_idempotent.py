@@ -225,13 +225,7 @@ def test_with_sqlite_a_denied_commit_is_explained(tmp_path):
 
 
 def test_with_sqlite_a_rollback_on_closing_does_not_hide_the_handlers_exception(tmp_path):
-    class Connection(sqlite3.Connection):
-        def close(self):
-            """Behaves as with `autocommit=False`, which needs Python 3.12."""
-            self.rollback()
-            super().close()
-
-    @sqlite.idempotent(lambda: sqlite3.connect(tmp_path / "db", factory=Connection), scope="test", key=lambda _: 1)
+    @sqlite.idempotent(lambda: sqlite3.connect(tmp_path / "db", autocommit=False), scope="test", key=lambda _: 1)
     def handler(*_):
         raise ValueError("declined")
 

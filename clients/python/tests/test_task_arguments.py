@@ -270,6 +270,5 @@ def count(user: str, db: OnlyForTheTypeChecker = provide(database)) -> DefinedLa
 """
 
 
-@pytest.mark.skipif(sys.version_info < (3, 14), reason="annotations are deferred since Python 3.14")
 def test_deferred_annotations_are_not_evaluated_at_the_import():
     subprocess.run([sys.executable, "-c", DEFERRED], check=True)

@@ -195,7 +195,7 @@ def test_async_task_takes_both_kinds(app):
 
 def test_provided_parameter_is_no_argument(app):
     @app.task(unique=True, max_attempts=1)
-    def charge(order: int, db: "OnlyForTheTypeChecker" = provide(session), **more: str) -> str:  # noqa: F821
+    def charge(order: int, db: "OnlyForTheTypeChecker" = provide(session), **more: str) -> str:  # noqa: F821, UP037
         return db
 
     for call in (lambda: charge.enqueue(1, "db"), lambda: charge.enqueue(1, db="db")):

@@ -3,11 +3,9 @@
 import asyncio
 import contextvars
 import dataclasses
-import gc
 import json
 import sqlite3
 import subprocess
-import sys
 import threading
 import time
 from concurrent.futures import FIRST_COMPLETED, Future, ThreadPoolExecutor, wait
@@ -327,17 +325,6 @@ def test_threads_that_share_a_lock_do_not_wait_for_each_other_at_every_step(app)
             return sum(it.result() for it in calls)
 
     assert run_to_end(app, parent, timeout=100).result(0) == sum(range(1000))
-
-
-def test_no_garbage_is_collected_while_threads_are_read(app, monkeypatch):
-    collects, read = [], sys._current_frames
-    monkeypatch.setattr(sys, "_current_frames", lambda: collects.append(gc.isenabled()) or read())
-
-    def parent() -> int:
-        with ThreadPoolExecutor() as pool:
-            return pool.submit(contextvars.copy_context().run, step.run, "one", int, 1).result()
-
-    assert (run_to_end(app, parent).result(0), set(collects), gc.isenabled()) == (1, {False}, True)
 
 
 def test_a_stall_in_a_resume_changes_no_winner(app):

@@ -9,7 +9,7 @@ from typing import Any
 import pika
 from pika.exceptions import ChannelClosedByBroker, NackError, UnroutableError
 
-Table = dict[str, Any]
+type Table = dict[str, Any]
 
 
 def differences(ours: object, theirs: object, path: str = "") -> Iterator[str]:

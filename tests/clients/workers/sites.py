@@ -50,7 +50,7 @@ def _directory_of(pid: int) -> Path | None:
 class Worker:
     """One worker command. It leads a process group, as under a shell or a supervisor."""
 
-    def __init__(self, site: "Site", command: list[str], variables: dict[str, str]) -> None:
+    def __init__(self, site: Site, command: list[str], variables: dict[str, str]) -> None:
         self.number = len(site.workers)
         self._directory = site.directory.resolve()
         self._log = site.directory / f"worker{self.number}.log"

@@ -12,7 +12,7 @@ from botocore.exceptions import ClientError
 
 from harness import until
 
-Json = dict[str, Any]
+type Json = dict[str, Any]
 
 ACCOUNT = "000000000000"
 INVALID = "InvalidParameterValue"
@@ -99,7 +99,7 @@ class Queue:
         self.arn = arn(name)
 
     @classmethod
-    def create(cls, sqs: Any, name: str = "", *, fifo: bool = False, **attributes: Any) -> "Queue":
+    def create(cls, sqs: Any, name: str = "", *, fifo: bool = False, **attributes: Any) -> Queue:
         queue = cls(sqs, (name or fresh_name()) + (".fifo" if fifo else ""))
         given = _strings(attributes | ({"FifoQueue": True} if fifo else {}))
         created = sqs.create_queue(QueueName=queue.name, **({"Attributes": given} if given else {}))

@@ -9,7 +9,6 @@ import asyncio
 import threading
 from collections.abc import Callable, Hashable
 from contextlib import suppress
-from typing import Generic, TypeVar
 
 from ._http import HttpRequest, Response, TransportError
 from ._retry import Attempts, Result
@@ -42,10 +41,7 @@ class Latch:
         return self._is_set
 
 
-E = TypeVar("E", Latch, asyncio.Event)
-
-
-class Batch(Generic[E]):
+class Batch[E: (Latch, asyncio.Event)]:
     """The calls of one request, which wait for `done`."""
 
     def __init__(self, key: Hashable, sender: Hashable, previous: E | None, done: E) -> None:
@@ -77,7 +73,7 @@ class Batch(Generic[E]):
         return None if outcome == "refused" else result
 
 
-class Batches(Generic[E]):
+class Batches[E: (Latch, asyncio.Event)]:
     """The latest batch of each topic. Its sender calls `seal`, sets the `result`, and in any case calls `finish`."""
 
     def __init__(self, new_event: Callable[[], E]) -> None:
@@ -141,5 +137,5 @@ class Batches(Generic[E]):
         batch.done.set()
 
 
-def _has_room(batch: Batch[E], call: Attempts) -> bool:
+def _has_room[E: (Latch, asyncio.Event)](batch: Batch[E], call: Attempts) -> bool:
     return len(batch.calls) < _MESSAGES_MAX and batch.size + len(call.content) <= _BYTES_MAX

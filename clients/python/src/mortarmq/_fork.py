@@ -5,11 +5,8 @@ import sys
 import traceback
 from collections.abc import Callable
 from contextlib import suppress
-from typing import Generic, TypeVar
 
-T = TypeVar("T")
-
-ProcessId = tuple[int, int]
+type ProcessId = tuple[int, int]
 _fork_depth = 0
 
 
@@ -21,7 +18,7 @@ def process_id() -> ProcessId:
     return os.getpid(), _fork_depth
 
 
-class PerProcess(Generic[T]):
+class PerProcess[T]:
     """A value that each process creates for itself.
 
     A child keeps its parent's value untouched. Closing a connection there could wait for a lock that no thread will

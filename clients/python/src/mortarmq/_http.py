@@ -14,7 +14,7 @@ import time
 from collections import defaultdict
 from collections.abc import Hashable, Mapping
 from contextlib import AbstractContextManager, nullcontext, suppress
-from typing import Any, Generic, NamedTuple, Protocol, TypeVar, cast
+from typing import Any, NamedTuple, Protocol, cast
 from urllib.parse import quote, urlsplit
 
 import aiohappyeyeballs
@@ -162,10 +162,7 @@ class _Connection(Protocol):
     def close(self) -> None: ...
 
 
-C = TypeVar("C", bound=_Connection)
-
-
-class _Pool(Generic[C]):
+class _Pool[C: _Connection]:
     """The idle connections to each node. The most recent is used first, so that a surplus expires."""
 
     def __init__(self, optional_thread_lock: AbstractContextManager[object]) -> None:

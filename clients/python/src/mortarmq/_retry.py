@@ -26,7 +26,7 @@ _TOO_LARGE = (413, 414, 431)
 _TIMEOUT_MAX = 2_000_000
 """A socket takes no longer one."""
 
-Result = Response | TransportError
+type Result = Response | TransportError
 
 
 class Sending(NamedTuple):
@@ -106,7 +106,7 @@ class Attempts:
         headers = {**self._nodes.headers, **self._request.headers}
         return HttpRequest(self._request.method, parse_url(self._url + self._target), headers, self.content)
 
-    def share_attempt(self, other: "Attempts") -> None:
+    def share_attempt(self, other: Attempts) -> None:
         """Takes the place of `next` if the request of `other` carries this one's message too."""
         self._url, self._sent_at = other._url, other._sent_at
         self._count += 1

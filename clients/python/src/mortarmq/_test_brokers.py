@@ -5,8 +5,6 @@ import sys
 import threading
 import traceback
 
-from ._frames import thread_frames
-
 _VARIABLE = "MORTARMQ_TEST_BROKERS"
 _own: list[str] = []
 """Those that this process has started, because a test may clear or replace the environment."""
@@ -58,6 +56,6 @@ def _is_unittest_running() -> bool:
     if not getattr(sys.modules.get("unittest.signals"), "_results", None):
         return False
 
-    with thread_frames() as frames:
-        stack = traceback.walk_stack(frames.get(threading.main_thread().ident or 0))
-        return any(frame.f_globals.get("__name__") == "unittest.suite" for frame, _ in stack)
+    frames = sys._current_frames()
+    stack = traceback.walk_stack(frames.get(threading.main_thread().ident or 0))
+    return any(frame.f_globals.get("__name__") == "unittest.suite" for frame, _ in stack)

@@ -9,11 +9,11 @@ import threading
 import time
 from collections.abc import AsyncIterator, Callable, Coroutine, Iterator, Sequence
 from contextlib import suppress
-from typing import TYPE_CHECKING, Any, Concatenate, Generic, ParamSpec, Self, TypeVar, cast, get_args
+from typing import TYPE_CHECKING, Any, Concatenate, Self, cast, get_args
 
 from . import _operations as operations
 from . import views
-from ._combine import PATIENCE, Batch, Batches, E, Latch
+from ._combine import PATIENCE, Batch, Batches, Latch
 from ._durations import Duration, seconds
 from ._fork import PerProcess
 from ._http import AsyncTransport, Timeouts, Transport
@@ -26,13 +26,8 @@ from .errors import MortarMQError
 if TYPE_CHECKING:
     from .otel import OpenTelemetry
 
-P = ParamSpec("P")
-T = TypeVar("T")
-F = TypeVar("F", bound=Callable[..., object])
-H = TypeVar("H", Transport, AsyncTransport)
 
-
-class _BaseClient(Generic[H, E]):
+class _BaseClient[H: (Transport, AsyncTransport), E: (Latch, asyncio.Event)]:
     _transport: type[H]
     _event: type[E]
 
@@ -44,7 +39,8 @@ class _BaseClient(Generic[H, E]):
         auth: tuple[str, str] | None = None,
         tls_ca: str | os.PathLike[str] | ssl.SSLContext | None = None,
         timeout: Duration = 20,
-        tracing: "OpenTelemetry | None" = None,
+        # Without the quotes, `inspect.signature` would fail on a name that only the type checker has.
+        tracing: "OpenTelemetry | None" = None,  # noqa: UP037
     ) -> None:
         """Configures the client. It connects with its first request.
 
@@ -64,13 +60,13 @@ class _BaseClient(Generic[H, E]):
         self._start(Nodes(urls, token, auth, tls_ca, seconds("timeout", timeout)), tracing)
 
     @classmethod
-    def _sharing(cls, nodes: Nodes, tracing: "OpenTelemetry | None") -> Self:
+    def _sharing(cls, nodes: Nodes, tracing: OpenTelemetry | None) -> Self:
         """A client with the nodes and credentials of another, and its own connections."""
         client = cls.__new__(cls)
         client._start(nodes, tracing)
         return client
 
-    def _start(self, nodes: Nodes, tracing: "OpenTelemetry | None") -> None:
+    def _start(self, nodes: Nodes, tracing: OpenTelemetry | None) -> None:
         self._nodes, self._tracing = nodes, tracing
         # Processes that shared a connection would read each other's responses.
         self._transports: PerProcess[H] = PerProcess(functools.partial(self._transport, nodes.tls))
@@ -82,7 +78,7 @@ class _BaseClient(Generic[H, E]):
         return self._transports.get()
 
 
-def _as_method(operation: Callable[..., object], method: F) -> F:
+def _as_method[F: Callable[..., object]](operation: Callable[..., object], method: F) -> F:
     """Gives a method the documentation and signature of its operation, for `help` and `mock.create_autospec`."""
     signature = inspect.signature(operation)
     parameters = [inspect.Parameter("self", inspect.Parameter.POSITIONAL_ONLY), *signature.parameters.values()]
@@ -92,15 +88,17 @@ def _as_method(operation: Callable[..., object], method: F) -> F:
     return method
 
 
-def _blocking(operation: Callable[P, Operation[T]]) -> Callable[Concatenate["Client", P], T]:
-    def method(self: "Client", /, *args: P.args, **kwargs: P.kwargs) -> T:
+def _blocking[**P, T](operation: Callable[P, Operation[T]]) -> Callable[Concatenate[Client, P], T]:
+    def method(self: Client, /, *args: P.args, **kwargs: P.kwargs) -> T:
         return self._run(operation(*args, **kwargs))
 
     return _as_method(operation, method)
 
 
-def _awaitable(operation: Callable[P, Operation[T]]) -> Callable[Concatenate["AsyncClient", P], Coroutine[Any, Any, T]]:
-    async def method(self: "AsyncClient", /, *args: P.args, **kwargs: P.kwargs) -> T:
+def _awaitable[**P, T](
+    operation: Callable[P, Operation[T]],
+) -> Callable[Concatenate[AsyncClient, P], Coroutine[Any, Any, T]]:
+    async def method(self: AsyncClient, /, *args: P.args, **kwargs: P.kwargs) -> T:
         return await self._run(operation(*args, **kwargs))
 
     return _as_method(operation, method)
@@ -183,10 +181,10 @@ class Client(_BaseClient[Transport, Latch]):
     def __exit__(self, *exception: object) -> None:
         self.close()
 
-    def _to_async(self) -> "AsyncClient":
+    def _to_async(self) -> AsyncClient:
         return AsyncClient._sharing(self._nodes, self._tracing)
 
-    def _run(self, steps: Operation[T], send: Callable[[Request], Any] | None = None) -> T:
+    def _run[T](self, steps: Operation[T], send: Callable[[Request], Any] | None = None) -> T:
         try:
             request = next(steps)
             while True:
@@ -317,7 +315,7 @@ class AsyncClient(_BaseClient[AsyncTransport, asyncio.Event]):
     def _to_blocking(self) -> Client:
         return Client._sharing(self._nodes, self._tracing)
 
-    async def _run(self, steps: Operation[T]) -> T:
+    async def _run[T](self, steps: Operation[T]) -> T:
         try:
             request = next(steps)
             while True:

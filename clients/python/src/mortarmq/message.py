@@ -7,12 +7,10 @@ from binascii import a2b_base64, b2a_base64
 from collections.abc import Iterable, Mapping
 from contextvars import ContextVar
 from dataclasses import KW_ONLY, dataclass, field
-from typing import Any, NamedTuple, NoReturn, TypeVar
+from typing import Any, NamedTuple, NoReturn
 
 from ._durations import Duration, from_now, milliseconds
 from .errors import HandlerTimeoutError, LeaseLostError, Postpone
-
-M = TypeVar("M", bound="Message")
 
 TOPIC_NAME = re.compile(r"[A-Za-z0-9._@:~-]{1,200}")
 
@@ -189,7 +187,7 @@ def encode_batch(messages: Iterable[object]) -> list[dict[str, object]]:
     return encoded
 
 
-def decode(kind: type[M], fields: dict[str, Any], *more: Any) -> M:
+def decode[M: Message](kind: type[M], fields: dict[str, Any], *more: Any) -> M:
     """Reads a message of a response with Base64 payloads. `more` holds the further fields of a subclass."""
     headers = {_text(it, "name"): _text(it, "value") for it in fields["headers"]} if "headers" in fields else {}
     return kind(

@@ -14,7 +14,7 @@ from ._retry import Request, Sending, Settling
 from .errors import MortarMQError, Postpone
 from .message import Delivery, handled
 
-_Attributes = dict[str, str | int]
+type _Attributes = dict[str, str | int]
 
 
 @dataclass(slots=True)

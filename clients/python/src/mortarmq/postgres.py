@@ -34,8 +34,8 @@ from ._durations import Duration
 _GUARD = "DECLARE _mortarmq_guard CURSOR WITH HOLD FOR SELECT concat('an idempotent function must not commit')::int"
 _FINISH = f"CLOSE _mortarmq_guard; {MAKE_DURABLE_IN_POSTGRES}"
 
-_AnyConnection = Connection[Any] | AsyncConnection[Any]
-_AnyPool = ConnectionPool[Any] | AsyncConnectionPool[Any]
+type _AnyConnection = Connection[Any] | AsyncConnection[Any]
+type _AnyPool = ConnectionPool[Any] | AsyncConnectionPool[Any]
 _rejections: WeakKeyDictionary[_AnyConnection, list[ProgrammingError]] = WeakKeyDictionary()
 """The connections that a function is using, with the errors of its rejected statements."""
 

@@ -10,7 +10,7 @@ from .testing import Broker
 
 
 @pytest.hookimpl(hookwrapper=True)
-def pytest_runtest_protocol(item: pytest.Item) -> Generator[None, object, None]:
+def pytest_runtest_protocol(item: pytest.Item) -> Generator[None, object]:
     _test_brokers.pytest_tests.add(item)
     yield
     _test_brokers.pytest_tests.discard(item)

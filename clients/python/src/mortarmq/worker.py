@@ -11,7 +11,6 @@ from collections import deque
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import closing, contextmanager, suppress
 from contextvars import Context, copy_context
-from typing import Generic, TypeVar
 
 from ._consumer import Consumer, Options
 from ._consumer.handler import (
@@ -33,14 +32,11 @@ from .client import AsyncClient, Client
 from .errors import Postpone, Reject, Retry
 from .message import Delivery, Publish, handled, log
 
-C = TypeVar("C", Client, AsyncClient)
-R = TypeVar("R")
-
 _REASON_MAX = 1024
 """In bytes. The broker keeps no more, and a proxy may refuse a longer URL."""
 
 
-class _BaseWorker(Generic[C, R]):
+class _BaseWorker[C: (Client, AsyncClient), R]:
     def __init__(
         self,
         client: C,
@@ -202,11 +198,11 @@ class Worker(_BaseWorker[Client, object]):
         if not isinstance(self._client, Client) or inspect.iscoroutinefunction(self._handler):
             raise TypeError("Worker needs a Client and a plain function; for asyncio, use AsyncWorker")
 
-    def _start_thread(self, consumer: Consumer, ready: "queue.SimpleQueue[Lease | None]", context: Context) -> None:
+    def _start_thread(self, consumer: Consumer, ready: queue.SimpleQueue[Lease | None], context: Context) -> None:
         # A handler that ignores the end of the grace period must not keep the process alive.
         threading.Thread(target=self._work, args=(consumer, ready, context), name="mortarmq", daemon=True).start()
 
-    def _work(self, consumer: Consumer, ready: "queue.SimpleQueue[Lease | None]", context: Context) -> None:
+    def _work(self, consumer: Consumer, ready: queue.SimpleQueue[Lease | None], context: Context) -> None:
         replace = functools.partial(self._start_thread, consumer, ready, context)
         while lease := ready.get():
             if not consumer.leases.start(lease, time.monotonic()):

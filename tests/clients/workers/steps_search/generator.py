@@ -83,7 +83,7 @@ class _Context:
     may_save: bool = True
     """A round of a loop cannot."""
 
-    def inner(self, **changes: bool) -> "_Context":
+    def inner(self, **changes: bool) -> _Context:
         return replace(self, depth=self.depth + 1, **changes)
 
 

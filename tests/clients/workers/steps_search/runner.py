@@ -55,7 +55,7 @@ def run(cases: list[Case], style: str, directory: Path) -> None:
 
 
 @contextmanager
-def _runner(style: str, directory: Path) -> Iterator["_Runner"]:
+def _runner(style: str, directory: Path) -> Iterator[_Runner]:
     with _PORTS_LOCK:
         node = Node(directory / "node")
     with (

@@ -27,7 +27,7 @@ SEEDS_PER_TEST = 500
 POINTS_MAX = int(os.environ.get("STEPS_POINTS", 1000))
 SHRINK_S = int(os.environ.get("STEPS_SHRINK_S", 90))
 
-Runner = Callable[[list[Case]], None]
+type Runner = Callable[[list[Case]], None]
 
 
 def samples():

@@ -31,7 +31,7 @@ class RelayTransport(Transport):
             connection.send((request, timeouts))
             result: Response | TransportError = connection.recv()
             return result
-        except (OSError, EOFError):
+        except OSError, EOFError:
             return TransportError("the process that sends the requests has ended")
         finally:
             self._idle.put(connection)

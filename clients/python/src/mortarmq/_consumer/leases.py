@@ -14,7 +14,7 @@ BATCH_MAX = 100
 """The broker's limit on the messages of one consume or ack."""
 
 
-Key = tuple[int, str]
+type Key = tuple[int, str]
 
 
 class Settlement(NamedTuple):
@@ -41,7 +41,7 @@ class Lease:
     is_committing: bool = False
     """Whether its handler has returned a transaction."""
     settlement: Settlement | None = None
-    successor: "Lease | None" = None
+    successor: Lease | None = None
     """The next message of its key in the same response. The broker ends that lease if this one ends without an ack."""
     cancel: Callable[[], object] | None = None
     """Interrupts its handler."""

@@ -11,13 +11,12 @@ import threading
 import time
 from collections.abc import Callable, Coroutine, Iterator
 from contextlib import contextmanager, suppress
-from typing import Any, TypeVar, cast
+from typing import Any, cast
 
 from .._retry import Request
 from ..client import AsyncClient, Client
 
-T = TypeVar("T")
-Condition = Callable[[], object]
+type Condition = Callable[[], object]
 
 _HEARTBEAT = 0.25
 _CATCH_UP_BEATS = 3
@@ -138,7 +137,7 @@ class Tasks(Heartbeat):
         self._blocking_client.close()
 
 
-def complete(coroutine: Coroutine[Any, Any, T]) -> T:
+def complete[T](coroutine: Coroutine[Any, Any, T]) -> T:
     """Runs a coroutine on this thread. Everything that it awaits must block instead of suspending."""
     try:
         coroutine.send(None)

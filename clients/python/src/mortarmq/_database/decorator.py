@@ -5,7 +5,7 @@ import inspect
 import json
 from collections.abc import Awaitable, Callable, Coroutine, Mapping
 from contextlib import suppress
-from typing import TYPE_CHECKING, Any, Concatenate, NamedTuple, ParamSpec, Protocol, TypeVar, TypeVarTuple, overload
+from typing import TYPE_CHECKING, Any, Concatenate, NamedTuple, Protocol, overload
 from uuid import UUID
 
 from .._consumer.handler import DECLARE_TASK, MAY_SKIP, SetupError, check_callable
@@ -17,39 +17,37 @@ from . import key_text
 if TYPE_CHECKING:
     from ..tasks._definition import Definition
 
-P = ParamSpec("P")
-R = TypeVar("R")
-Arguments = TypeVarTuple("Arguments")
-Db = TypeVar("Db", covariant=True)
 
-BusinessKey = Callable[..., str | int | UUID]
+type BusinessKey = Callable[..., str | int | UUID]
 """Gets the arguments of the function, without the connection."""
 
 
-class Decorator(Protocol[Db]):
+class Decorator[Db](Protocol):
     @overload
     def __call__(self, function: Callable[[Delivery, Db], object], /) -> Callable[[Delivery], None]: ...
 
     @overload
-    def __call__(self, function: Callable[Concatenate[Db, P], R], /) -> Callable[P, R | None]: ...
+    def __call__[**P, R](self, function: Callable[Concatenate[Db, P], R], /) -> Callable[P, R | None]: ...
 
     @overload
-    def __call__(self, function: Callable[[*Arguments, Db], R], /) -> Callable[[*Arguments], R | None]: ...
+    def __call__[*Arguments, R](
+        self, function: Callable[[*Arguments, Db], R], /
+    ) -> Callable[[*Arguments], R | None]: ...
 
 
-class AsyncDecorator(Protocol[Db]):
+class AsyncDecorator[Db](Protocol):
     @overload
     def __call__(
         self, function: Callable[[Delivery, Db], Awaitable[object]], /
     ) -> Callable[[Delivery], Awaitable[None]]: ...
 
     @overload
-    def __call__(
+    def __call__[**P, R](
         self, function: Callable[Concatenate[Db, P], Awaitable[R]], /
     ) -> Callable[P, Coroutine[Any, Any, R | None]]: ...
 
     @overload
-    def __call__(
+    def __call__[*Arguments, R](
         self, function: Callable[[*Arguments, Db], Awaitable[R]], /
     ) -> Callable[[*Arguments], Coroutine[Any, Any, R | None]]: ...
 
@@ -61,7 +59,7 @@ class Call(NamedTuple):
     record: tuple[str, str]
     """The row of `_mortarmq_handled` that stands for the call."""
     apply: Callable[[Any], Any]
-    task: "Definition | None" = None
+    task: Definition | None = None
     """Is `None` for a handler, which has no result, and whose repeats may differ."""
     digest: str = ""
     """Identifies the arguments of a task."""
@@ -137,7 +135,7 @@ class IdempotentFunction:
         call.arguments.update(bound.arguments, db=db)
         return self._function(*call.args, **call.kwargs)
 
-    def _declare_task(self, task: "Definition") -> None:
+    def _declare_task(self, task: Definition) -> None:
         name = task.name
         parameters = self._signature_without_db.parameters.values()
         if not self._has_db or any(it.annotation in (Delivery, "Delivery") for it in parameters):
@@ -175,5 +173,5 @@ def _declared_signature(function: Callable[..., Any]) -> inspect.Signature:
     """Is empty if the function does not declare one."""
     try:
         return signature_of(function)
-    except (TypeError, ValueError):
+    except TypeError, ValueError:
         return inspect.Signature()

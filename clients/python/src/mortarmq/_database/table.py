@@ -58,7 +58,7 @@ READ_OUTCOME = "SELECT digest, result FROM _mortarmq_handled WHERE scope = %s AN
 STORE_OUTCOME = "UPDATE _mortarmq_handled SET digest = %s, result = %s WHERE scope = %s AND key = %s"
 
 
-def add_columns_in_sqlite(db: "sqlite3.Connection") -> None:
+def add_columns_in_sqlite(db: sqlite3.Connection) -> None:
     """A table that 0.5.0 has created lacks those for tasks."""
     columns = [it[0] for it in db.execute("SELECT * FROM _mortarmq_handled LIMIT 0").description]
     for name in ("digest", "result"):

@@ -6,7 +6,7 @@ import secrets
 from collections.abc import Generator, Iterable, Mapping, Sequence
 from dataclasses import replace
 from datetime import datetime, timedelta
-from typing import Any, Literal, TypedDict, TypeVar, Unpack, cast
+from typing import Any, Literal, TypedDict, Unpack, cast
 from urllib.parse import quote
 
 from .. import views
@@ -16,8 +16,7 @@ from ..errors import ConflictError, OutcomeUnknownError, RefusedError
 from ..message import DeadLetter, Delivery, Message, Outgoing, Published, check_str, decode, encode_batch, log
 from .settings import check_existing, encode_settings
 
-T = TypeVar("T")
-Operation = Generator[Request, Any, T]
+type Operation[T] = Generator[Request, Any, T]
 
 _PAGE_MAX = 1000
 _UNSETTLED: tuple[views.JobStateName, ...] = ("pending", "delayed", "retrying", "running")

@@ -5,7 +5,6 @@ from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from dataclasses import replace
 from datetime import timedelta
-from enum import Enum
 from typing import Any, cast
 
 from .. import views
@@ -22,13 +21,8 @@ _WAIT_MAX = 30.0
 _WAIT_INTERVAL_MIN = 0.25
 """Keeps a caller from spinning if the broker does not let its requests wait."""
 
-
-class _Omitted(Enum):
-    OMITTED = "omitted"
-
-
-_OMITTED = _Omitted.OMITTED
-Position = Published | Message | DeadLetter | tuple[int, int] | _Omitted
+_OMITTED = sentinel("_OMITTED")
+type Position = Published | Message | DeadLetter | tuple[int, int] | _OMITTED
 
 
 def job(
@@ -82,7 +76,7 @@ def cancel(
 def reschedule(
     topic: str | Published,
     position: Position | Duration = _OMITTED,
-    delay: Duration | _Omitted = _OMITTED,
+    delay: Duration | _OMITTED = _OMITTED,
     *,
     group: str | None = None,
 ) -> Operation[views.Job]:
@@ -91,7 +85,7 @@ def reschedule(
     Raises:
         JobConflictError: The job is running or has ended.
     """
-    if isinstance(delay, _Omitted):
+    if delay is _OMITTED:
         if not isinstance(position, int | float | timedelta):
             raise TypeError("reschedule needs a delay, in seconds or as a timedelta")
         return (yield from reschedule(topic, _OMITTED, position, group=group))
@@ -194,7 +188,7 @@ def _wait_for_end(request: Request, timeout: float) -> Operation[Any]:
             # The client has moved on to the next node.
             try:
                 found = (yield from _read(without_wait)) or found
-            except (UnavailableError, UnreachableError):
+            except UnavailableError, UnreachableError:
                 if not found:
                     raise
 

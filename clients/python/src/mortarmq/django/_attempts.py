@@ -1,7 +1,5 @@
 """Runs one attempt of a Django task, and sends `task_finished` once the broker has stored its outcome."""
 
-from __future__ import annotations
-
 import functools
 import json
 import logging

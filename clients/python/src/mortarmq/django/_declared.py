@@ -1,7 +1,5 @@
 """Finds the tasks that the project declares. A message only selects among them, and cannot name a module to import."""
 
-from __future__ import annotations
-
 import importlib
 import sys
 from collections.abc import Iterable

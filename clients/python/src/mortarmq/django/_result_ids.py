@@ -30,7 +30,7 @@ class _Entry(NamedTuple):
     job_id: str
 
 
-_Read = Callable[[int, int], list[_Entry]]
+type _Read = Callable[[int, int], list[_Entry]]
 """Returns up to a number of entries, from a sequence on. It returns none only at the end of the partition."""
 
 

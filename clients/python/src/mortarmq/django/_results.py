@@ -1,12 +1,10 @@
 """Translates between jobs and Django's `TaskResult`."""
 
-from __future__ import annotations
-
 import builtins
 import json
 import re
 from datetime import UTC, datetime
-from typing import Any, ParamSpec, TypeVar
+from typing import Any, cast
 
 from django.conf import settings
 
@@ -16,9 +14,6 @@ from ..tasks._failure import summarize
 from ..tasks.job import stored_result
 from . import _result_ids
 from ._framework import FAILED, READY, RUNNING, SUCCESSFUL, base, normalize_json
-
-P = ParamSpec("P")
-R = TypeVar("R")
 
 ENQUEUED_AT = "django-enqueued-at"
 """A header, in milliseconds since 1970. The response to a publish does not have the broker's time."""
@@ -38,12 +33,12 @@ def to_datetime(timestamp: float) -> datetime:
     return datetime.fromtimestamp(timestamp, UTC if settings.USE_TZ else None)
 
 
-def new_result(task: base.Task[P, R], backend: str, message: Message) -> base.TaskResult[P, R]:
+def new_result[**P, R](task: base.Task[P, R], backend: str, message: Message) -> base.TaskResult[P, R]:
     """The result of a job that has not started."""
     call = message.json()
     return base.TaskResult(
         task=task,
-        id=message.headers.get(_result_ids.HEADER, message.id),
+        id=cast(str, message.headers.get(_result_ids.HEADER, message.id)),
         status=READY,
         enqueued_at=to_datetime(int(message.headers.get(ENQUEUED_AT, message.timestamp * 1000)) / 1000),
         started_at=None,

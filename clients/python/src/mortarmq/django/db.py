@@ -5,7 +5,7 @@ import inspect
 import json
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager, suppress
-from typing import Any, ParamSpec, TypeVar, cast
+from typing import Any, cast
 from uuid import UUID
 
 from django.db import DEFAULT_DB_ALIAS, InterfaceError, NotSupportedError, OperationalError, connections, transaction
@@ -30,13 +30,10 @@ from ..tasks import current_job
 from ..tasks._definition import Definition
 from ._digest import digest_of
 
-P = ParamSpec("P")
-R = TypeVar("R")
-
 _CREATE = {"sqlite": CREATE_IN_SQLITE, "postgresql": CREATE_IN_POSTGRES}
 
 
-def idempotent(
+def idempotent[**P, R](
     *, key: Callable[..., str | int | UUID], scope: str | None = None, using: str = DEFAULT_DB_ALIAS
 ) -> Callable[[Callable[P, R]], Callable[P, R | None]]:
     """Decorates a task or a handler, so that its writes through the ORM take effect once per business key.

@@ -7,14 +7,12 @@
 priorities order the jobs of different tasks.
 """
 
-from __future__ import annotations
-
 import json
 import time
 from collections.abc import Mapping
 from contextlib import suppress
 from datetime import datetime, timedelta
-from typing import Any, ParamSpec, TypeVar
+from typing import Any
 
 import django
 from django.apps import apps
@@ -42,9 +40,6 @@ from ._framework import (
     task_backends,
 )
 
-P = ParamSpec("P")
-R = TypeVar("R")
-
 _CLIENT_OPTIONS = ("urls", "token", "auth", "tls_ca", "tracing")
 _TASK_OPTIONS = (
     "timeout",
@@ -61,7 +56,7 @@ _OPTIONS = (*_CLIENT_OPTIONS, *_TASK_OPTIONS, "topic_prefix", "imports", "databa
 _DATABASE_OPTION = '`"database": {!r}` in the OPTIONS of TASKS'
 _REMOVED_OPTIONS = ("on_commit", "outbox", "outbox_table")
 
-_Queue = Task[[str, list[Any], dict[str, Any]], object]
+type _Queue = Task[[str, list[Any], dict[str, Any]], object]
 _shared: dict[str, tuple[App, dict[str, _Queue]]] = {}
 """By configuration. Django creates a backend for each thread, and they must share a client to share its requests."""
 
@@ -130,7 +125,7 @@ class Backend(BaseTaskBackend):
             messages.append(checks.Warning(problem, f"To create it, {_transactions.INSTALL}.", id="mortarmq.W001"))
         return messages
 
-    def enqueue(self, task: base.Task[P, R], args: list[Any], kwargs: dict[str, Any]) -> base.TaskResult[P, R]:
+    def enqueue[**P, R](self, task: base.Task[P, R], args: list[Any], kwargs: dict[str, Any]) -> base.TaskResult[P, R]:
         self.validate_task(task)
         call = _call_of(task, args, kwargs)
         message = self._message_of(task, call)
@@ -215,7 +210,7 @@ class Backend(BaseTaskBackend):
             job = self._app.job(job_id).status()
             has_ended = job["attempts"] == attempt and job["state_name"] in ENDED
             result = self._stored_result(job) if has_ended else None
-        except (NotFoundError, LookupError):
+        except NotFoundError, LookupError:
             # The topic is deleted, or the message names no task, and so has no result.
             return
 

@@ -178,7 +178,7 @@ def _converter(annotation: Any, subject: str) -> Converter:
 
 def _stored_type(returns: Any) -> Any:
     """A job that returns `Publish` has the result `None`."""
-    is_union = typing.get_origin(returns) in (typing.Union, UnionType)
+    is_union = isinstance(returns, UnionType)
     members = typing.get_args(returns) if is_union else (returns,)
     return functools.reduce(
         operator.or_, (NoneType if it in (Publish, NoReturn, typing.Never) else it for it in members)

@@ -11,7 +11,7 @@ from ..message import Outgoing
 from ._definition import Definition
 from ._registry import Registry
 
-Declaration = dict[str, Any]
+type Declaration = dict[str, Any]
 """The body of `POST /v1/declarations`, without `worker` and `phase`."""
 
 _SOURCE_BYTES_MAX = 200

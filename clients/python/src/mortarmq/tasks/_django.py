@@ -6,14 +6,12 @@ import importlib
 import sys
 import time
 from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
-from typing import Any, TypeVar
+from typing import Any
 
 from ..message import Outgoing
 from ._definition import Definition
 from ._registry import Registry
 from ._waiting import UnavailableTimeoutError
-
-T = TypeVar("T")
 
 _OPTION = "`options(database={!r})`"
 _WAIT = 10.0
@@ -50,7 +48,7 @@ def store(
     return ids
 
 
-async def call(function: Callable[..., T], *arguments: object) -> T:
+async def call[T](function: Callable[..., T], *arguments: object) -> T:
     """Calls a function on the thread that has the caller's transactions, as Django's async methods do."""
     if not _is_set_up():
         return function(*arguments)

@@ -31,7 +31,7 @@ def with_sorted_sets(value: object, encoded: Any) -> object:
     if isinstance(encoded, list) and isinstance(value, set | frozenset):
         return sorted(encoded, key=repr)
     if isinstance(encoded, list) and isinstance(value, list | tuple) and len(value) == len(encoded):
-        return list(map(with_sorted_sets, value, encoded))
+        return list(map(with_sorted_sets, value, encoded, strict=True))
     if isinstance(encoded, dict):
         members = value if isinstance(value, Mapping) else getattr(value, "__dict__", {})
         return {name: with_sorted_sets(members.get(name), it) for name, it in encoded.items()}

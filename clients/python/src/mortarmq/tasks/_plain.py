@@ -5,9 +5,9 @@ import math
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from types import NoneType, UnionType
-from typing import Any, Literal, Union, get_args, get_origin
+from typing import Any, Literal, get_args, get_origin
 
-Convert = Callable[[Any], Any]
+type Convert = Callable[[Any], Any]
 """Returns a copy that shares no container with its argument, or raises `ValueError`."""
 
 
@@ -26,7 +26,7 @@ def plain_converter(annotation: Any) -> Convert | None:
         is_plain = all(type(it) in (NoneType, bool, int, str) for it in arguments)
         return functools.partial(_literal, arguments) if is_plain else None
 
-    if origin in (Union, UnionType):
+    if origin is UnionType:
         members = [convert for it in arguments if (convert := plain_converter(it))]
         return functools.partial(_union, annotation, members) if len(members) == len(arguments) else None
     if origin in (list, Sequence):

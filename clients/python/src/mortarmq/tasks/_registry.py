@@ -15,7 +15,7 @@ from ._successors import Successors
 from .middleware import Middleware
 
 _VARIABLES = ("MORTARMQ_URL", "MORTARMQ_TOKEN", "MORTARMQ_TLS_CA")
-_registries: WeakValueDictionary[object, "Registry"] = WeakValueDictionary()
+_registries: WeakValueDictionary[object, Registry] = WeakValueDictionary()
 _NEEDS_NAME = (
     "an app without a name would run the jobs of other programs on a broker that has credentials or is on another "
     'host; write `App(name=None)` to keep its topics, or `App(name="shop")` for topics of its own, which leaves '
@@ -56,7 +56,7 @@ class Registry:
         _registries[object()] = self
 
     @staticmethod
-    def all() -> list["Registry"]:
+    def all() -> list[Registry]:
         """Those of this process, the newest last."""
         # Other threads change the dictionary, and `valuerefs` copies it in one step.
         return [registry for reference in _registries.valuerefs() if (registry := reference())]

@@ -40,7 +40,7 @@ _PAUSE_MAX = 0.25
 _IDLE_TIMEOUT = 2.0
 
 _Outcome = views.Job | Exception
-_Answers = dict[str, _Outcome]
+type _Answers = dict[str, _Outcome]
 """By id. It leaves out the jobs that have not ended, if the request has waited."""
 
 

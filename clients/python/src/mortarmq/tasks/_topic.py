@@ -2,7 +2,6 @@
 
 from collections.abc import Callable
 from contextlib import suppress
-from typing import TypeVar
 
 from .. import _operations as operations
 from .. import views
@@ -11,8 +10,6 @@ from .._operations.settings import check_existing
 from ..errors import ConflictError, ForbiddenError, InvalidRequestError, NotFoundError
 from ..message import log
 from ._definition import GROUP, Definition
-
-T = TypeVar("T")
 
 _PRESET: views.Preset = "jobs"
 
@@ -42,7 +39,7 @@ def prepare_for_jobs(task: Definition, priority: int) -> Operation[None]:
         yield from ensure_topic(task, priority)
 
 
-def store(task: Definition, priority: int, publish: Callable[[], Operation[T]]) -> Operation[T]:
+def store[T](task: Definition, priority: int, publish: Callable[[], Operation[T]]) -> Operation[T]:
     """Also creates the topic again if it has been deleted since this process saw it."""
     yield from prepare_for_jobs(task, priority)
     try:

@@ -8,7 +8,7 @@ import time
 from collections.abc import Generator
 from concurrent.futures import Future
 from contextlib import nullcontext, suppress
-from typing import Any, TypeVar, cast
+from typing import Any, cast
 
 from .. import views
 from ..client import Client
@@ -18,8 +18,7 @@ from ._results import Query, results_of
 from ._runner.execution import current_execution
 from ._worker.logs import identify
 
-T = TypeVar("T")
-Steps = Generator[tuple[Future[Any], float], None, T]
+type Steps[T] = Generator[tuple[Future[Any], float], None, T]
 """Yields a future and a timeout, and continues when either has ended."""
 
 _SLOT_KEPT = 0.05
@@ -109,7 +108,7 @@ class Wait:
             self._execution.message.check_lease()
 
 
-def run(steps: Steps[T]) -> T:
+def run[T](steps: Steps[T]) -> T:
     try:
         future, timeout = next(steps)
         while True:
@@ -124,7 +123,7 @@ def run(steps: Steps[T]) -> T:
         return cast(T, end.value)
 
 
-async def run_async(steps: Steps[T]) -> T:
+async def run_async[T](steps: Steps[T]) -> T:
     try:
         future, timeout = next(steps)
         while True:

@@ -2,7 +2,7 @@
 
 import re
 from collections.abc import AsyncIterator, Callable, Coroutine, Iterator
-from typing import Any, ParamSpec, Protocol, TypeVar, Unpack, overload
+from typing import Any, Protocol, Unpack, overload
 
 from ..client import Client
 from ..message import check_str
@@ -12,27 +12,21 @@ from ._definition import Definition, TaskOptions
 from ._drain import drain, drain_async
 from ._registry import Registry
 from .job import Job
+from .listing import DeadJob
 from .middleware import Middleware, RunningJob
-from .task import AsyncTask, DeadHandler, Task
-
-P = ParamSpec("P")
-R = TypeVar("R")
-MiddlewareFunction = TypeVar(
-    "MiddlewareFunction", bound=Callable[[RunningJob], Iterator[object] | AsyncIterator[object]]
-)
-Hook = TypeVar("Hook", bound=Callable[[], object])
+from .task import AsyncTask, Task
 
 _NAME = re.compile(r"[A-Za-z0-9_-]+(\.[A-Za-z0-9_-]+)*")
 _NAME_LENGTH_MAX = 64
-_OMITTED: Any = object()
+_OMITTED = sentinel("_OMITTED")
 
 
 class _Decorator(Protocol):
     @overload
-    def __call__(self, function: Callable[P, Coroutine[Any, Any, R]], /) -> AsyncTask[P, R]: ...  # type: ignore[overload-overlap]
+    def __call__[**P, R](self, function: Callable[P, Coroutine[Any, Any, R]], /) -> AsyncTask[P, R]: ...  # type: ignore[overload-overlap]
 
     @overload
-    def __call__(self, function: Callable[P, R], /) -> Task[P, R]: ...
+    def __call__[**P, R](self, function: Callable[P, R], /) -> Task[P, R]: ...
 
 
 class App:
@@ -47,7 +41,7 @@ class App:
             credentials it is required. `None` shares the plain names of topics with other programs.
     """
 
-    def __init__(self, client: Client | None = None, *, name: str | None = _OMITTED) -> None:
+    def __init__(self, client: Client | None = None, *, name: str | None | _OMITTED = _OMITTED) -> None:
         if not isinstance(client, Client | None):
             raise TypeError(f"App takes a Client, also for asyncio, not {type(client).__name__}: App(Client(url))")
         if name is not None and name is not _OMITTED:
@@ -65,12 +59,12 @@ class App:
         return self._registry.client
 
     @overload
-    def task(  # type: ignore[overload-overlap]
+    def task[**P, R](  # type: ignore[overload-overlap]
         self, function: Callable[P, Coroutine[Any, Any, R]], /, **options: Unpack[TaskOptions]
     ) -> AsyncTask[P, R]: ...
 
     @overload
-    def task(self, function: Callable[P, R], /, **options: Unpack[TaskOptions]) -> Task[P, R]: ...
+    def task[**P, R](self, function: Callable[P, R], /, **options: Unpack[TaskOptions]) -> Task[P, R]: ...
 
     @overload
     def task(self, /, **options: Unpack[TaskOptions]) -> _Decorator: ...
@@ -108,7 +102,7 @@ class App:
             raise ValueError(f"the app already has a task named {definition.name}; pass another `name`")
         return (AsyncTask if definition.is_async else Task)(self._registry, definition)
 
-    def middleware(self, function: MiddlewareFunction) -> MiddlewareFunction:
+    def middleware[F: Callable[[RunningJob], Iterator[object] | AsyncIterator[object]]](self, function: F) -> F:
         """Registers a generator function that surrounds every attempt, as a context manager would.
 
             @app.middleware
@@ -127,7 +121,7 @@ class App:
         self._registry.middleware.append(middleware)
         return function
 
-    def on_start(self, hook: Hook) -> Hook:
+    def on_start[F: Callable[[], object]](self, hook: F) -> F:
         """Registers a function that each process runs before its first job. Its exception fails the worker's start.
 
         An `async` hook runs on the event loop of the `async` jobs.
@@ -136,7 +130,7 @@ class App:
         self._registry.start_hooks.append(hook)
         return hook
 
-    def on_stop(self, hook: Hook) -> Hook:
+    def on_stop[F: Callable[[], object]](self, hook: F) -> F:
         """Registers a function that each process runs after its last job, unless it crashes or is killed.
 
         The last one runs first. An exception is logged, and the other hooks still run. All of them get one more grace
@@ -146,7 +140,7 @@ class App:
         self._registry.stop_hooks.append(hook)
         return hook
 
-    def on_dead(self, handler: DeadHandler) -> DeadHandler:
+    def on_dead[F: Callable[[DeadJob], object]](self, handler: F) -> F:
         """Registers a function of a `DeadJob`, which a worker runs at least once for every job that dies from then on.
 
         That includes a death by a timeout or a crash. The handlers of the job's task run first, and all share its

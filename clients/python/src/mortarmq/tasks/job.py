@@ -2,7 +2,7 @@
 
 import math
 import time
-from typing import Any, Generic, NamedTuple, TypeVar, cast
+from typing import Any, NamedTuple, cast
 
 from .. import views
 from .._durations import Duration, seconds
@@ -14,8 +14,6 @@ from ._definition import GROUP
 from ._registry import Registry
 from ._status import read_progress
 from ._waiting import Steps, Wait, run, run_async
-
-R = TypeVar("R", covariant=True)
 
 
 class _ResultError(Exception):
@@ -49,7 +47,7 @@ class Progress(NamedTuple):
     """How many jobs its latest wait has."""
 
 
-class Job(Generic[R]):
+class Job[R]:
     """One call of a task, with all its attempts. The methods whose names start with `a` are for asyncio."""
 
     def __init__(self, job_id: str, registry: Registry) -> None:

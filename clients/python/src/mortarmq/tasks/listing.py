@@ -4,7 +4,7 @@ import base64
 import json
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import contextmanager
-from typing import Any, TypeVar
+from typing import Any
 
 from .. import views
 from ..errors import NotFoundError
@@ -14,7 +14,6 @@ from ._failure import summarize
 from ._registry import Registry
 from .job import Job
 
-R = TypeVar("R", covariant=True)
 UNSEEN_CAUSES = {
     "lease_expired": "its lease expired, as when its worker is killed",
     "consumer_lost": "its consumer was lost",
@@ -24,7 +23,7 @@ UNSEEN_CAUSES = {
 """By the reason of a dead letter. A worker has logged each other death when it caused it."""
 
 
-class ListedJob(Job[R]):
+class ListedJob[R](Job[R]):
     """A job with its arguments."""
 
     def __init__(self, view: views.Job, registry: Registry, codec: Codec) -> None:

@@ -4,12 +4,10 @@ import inspect
 from collections.abc import AsyncIterator, Callable, Iterator, Mapping
 from contextlib import AsyncExitStack, ExitStack, asynccontextmanager, contextmanager
 from dataclasses import FrozenInstanceError, dataclass
-from typing import TYPE_CHECKING, Any, TypeVar, cast
+from typing import TYPE_CHECKING, Any, cast
 
 from .._consumer.handler import check_callable
 from .._signatures import signature_of
-
-T = TypeVar("T")
 
 
 @dataclass(frozen=True, slots=True)
@@ -26,7 +24,7 @@ class RunningJob:
     """The arguments by name, as the JSON that was sent. Empty if the message is not a JSON object."""
 
 
-def provide(middleware: Callable[[RunningJob], Iterator[T] | AsyncIterator[T]]) -> T:
+def provide[T](middleware: Callable[[RunningJob], Iterator[T] | AsyncIterator[T]]) -> T:
     """As the default of a parameter, passes it the value that a middleware yields.
 
         def charge(order: int, db: Session = provide(session)) -> None: ...

@@ -19,7 +19,7 @@ import functools
 import threading
 from collections.abc import Awaitable, Callable, Iterable
 from datetime import datetime, timedelta
-from typing import Any, Concatenate, Literal, ParamSpec, Protocol, TypeAlias, TypeVar, cast, overload
+from typing import Any, Concatenate, Literal, Protocol, cast, overload
 
 from .._consumer.runtime import complete
 from .._durations import Duration, milliseconds, seconds
@@ -62,11 +62,6 @@ __all__ = [
     "wait",
 ]
 
-P = ParamSpec("P")
-R = TypeVar("R")
-T = TypeVar("T")
-State = TypeVar("State")
-Result = TypeVar("Result", covariant=True)
 
 _OUTSIDE_TASK = (
     "steps work only inside a running task; test a Django task with `drain`, "
@@ -75,7 +70,7 @@ _OUTSIDE_TASK = (
 _creation_lock = threading.Lock()
 
 
-class _DjangoTask(Protocol[P, Result]):
+class _DjangoTask[**P, Result](Protocol):
     @property
     def func(self) -> Callable[..., Result]: ...
 
@@ -84,10 +79,10 @@ class _DjangoTask(Protocol[P, Result]):
     def get_backend(self) -> object: ...
 
 
-_Child: TypeAlias = Enqueuer[P, R] | _DjangoTask[P, R]
+type _Child[**P, R] = Enqueuer[P, R] | _DjangoTask[P, R]
 
 
-def run(name: str, function: Callable[P, R], /, *args: P.args, **kwargs: P.kwargs) -> R:
+def run[**P, R](name: str, function: Callable[P, R], /, *args: P.args, **kwargs: P.kwargs) -> R:
     """Calls the function and saves its value, which its annotation converts as a result. A resume skips the call.
 
     The call is repeated if its error ends the attempt, or if its worker fails before the save. An error that the job
@@ -99,7 +94,7 @@ def run(name: str, function: Callable[P, R], /, *args: P.args, **kwargs: P.kwarg
     return cast(R, complete(runs.run(_blocking(name), call, converter)).unwrap())
 
 
-async def arun(name: str, function: Callable[P, Awaitable[R]], /, *args: P.args, **kwargs: P.kwargs) -> R:
+async def arun[**P, R](name: str, function: Callable[P, Awaitable[R]], /, *args: P.args, **kwargs: P.kwargs) -> R:
     """As `run`, for an `async` function. Several may run at once."""
     converter = result_converter(function, f"the step {name!r}")
     call = functools.partial(function, *args, **kwargs)
@@ -131,18 +126,18 @@ async def asleep_until(name: str, when: datetime) -> None:
     await _sleep(_async(name), _time_until(when))
 
 
-def start(name: str, task: _Child[P, R], /, *args: P.args, **kwargs: P.kwargs) -> Job[R]:
+def start[**P, R](name: str, task: _Child[P, R], /, *args: P.args, **kwargs: P.kwargs) -> Job[R]:
     """Stores a child and its id in one commit. For a job's options, pass `task.options(...)`, or Django's `using`."""
     step = _blocking(name)
     return cast(Job[R], complete(children.start(step, _enqueuer_of(task, step), None, args, kwargs)).unwrap())
 
 
-async def astart(name: str, task: _Child[P, R], /, *args: P.args, **kwargs: P.kwargs) -> Job[R]:
+async def astart[**P, R](name: str, task: _Child[P, R], /, *args: P.args, **kwargs: P.kwargs) -> Job[R]:
     step = _async(name)
     return cast(Job[R], (await children.start(step, _enqueuer_of(task, step), None, args, kwargs)).unwrap())
 
 
-def map(
+def map[T, **P, R](
     name: str, task: _Child[Concatenate[T, P], R], inputs: Iterable[T], /, *args: P.args, **kwargs: P.kwargs
 ) -> list[Job[R]]:
     """As `start`, for up to 1,000 children. Each has one input as its first argument, and they share the others.
@@ -154,7 +149,7 @@ def map(
     return cast(list[Job[R]], complete(children.start(step, child, _inputs(child, inputs), args, kwargs)).unwrap())
 
 
-async def amap(
+async def amap[T, **P, R](
     name: str, task: _Child[Concatenate[T, P], R], inputs: Iterable[T], /, *args: P.args, **kwargs: P.kwargs
 ) -> list[Job[R]]:
     step = _async(name)
@@ -163,17 +158,17 @@ async def amap(
 
 
 @overload
-def wait(
+def wait[R](
     name: str, jobs: Job[R], *, timeout: Duration | None = None, return_exceptions: Literal[False] = False
 ) -> R: ...
 @overload
-def wait(name: str, jobs: Job[R], *, timeout: Duration | None = None, return_exceptions: bool) -> R | Exception: ...
+def wait[R](name: str, jobs: Job[R], *, timeout: Duration | None = None, return_exceptions: bool) -> R | Exception: ...
 @overload
-def wait(
+def wait[R](
     name: str, jobs: Iterable[Job[R]], *, timeout: Duration | None = None, return_exceptions: Literal[False] = False
 ) -> list[R]: ...
 @overload
-def wait(
+def wait[R](
     name: str, jobs: Iterable[Job[R]], *, timeout: Duration | None = None, return_exceptions: bool
 ) -> list[R | Exception]: ...
 def wait(name: str, jobs: Any, *, timeout: Duration | None = None, return_exceptions: bool = False) -> Any:
@@ -189,26 +184,26 @@ def wait(name: str, jobs: Any, *, timeout: Duration | None = None, return_except
 
 
 @overload
-async def await_(
+async def await_[R](
     name: str, jobs: Job[R], *, timeout: Duration | None = None, return_exceptions: Literal[False] = False
 ) -> R: ...
 @overload
-async def await_(
+async def await_[R](
     name: str, jobs: Job[R], *, timeout: Duration | None = None, return_exceptions: bool
 ) -> R | Exception: ...
 @overload
-async def await_(
+async def await_[R](
     name: str, jobs: Iterable[Job[R]], *, timeout: Duration | None = None, return_exceptions: Literal[False] = False
 ) -> list[R]: ...
 @overload
-async def await_(
+async def await_[R](
     name: str, jobs: Iterable[Job[R]], *, timeout: Duration | None = None, return_exceptions: bool
 ) -> list[R | Exception]: ...
 async def await_(name: str, jobs: Any, *, timeout: Duration | None = None, return_exceptions: bool = False) -> Any:
     return (await _wait(_async(name), jobs, timeout, return_exceptions)).unwrap()
 
 
-def loop(name: str, function: Callable[[State], State | Done[R]], state: State) -> R:
+def loop[State, R](name: str, function: Callable[[State], State | Done[R]], state: State) -> R:
     """Calls the function once per round with a JSON state. It returns the next state, or `done(value)` to end the loop.
 
     Each round may use the same names for its steps, and they are dropped at its end, so a loop can run for ever. A
@@ -217,14 +212,14 @@ def loop(name: str, function: Callable[[State], State | Done[R]], state: State) 
     return cast(R, complete(loops.loop(_blocking(name), function, state)).unwrap())
 
 
-async def aloop(name: str, function: Callable[[State], Awaitable[State | Done[R]]], state: State) -> R:
+async def aloop[State, R](name: str, function: Callable[[State], Awaitable[State | Done[R]]], state: State) -> R:
     return cast(R, (await loops.loop(_async(name), function, state)).unwrap())
 
 
 @overload
 def done() -> Done[None]: ...
 @overload
-def done(value: R) -> Done[R]: ...
+def done[R](value: R) -> Done[R]: ...
 def done(value: object = None) -> Done[object]:
     """The function of a loop returns this to end it. The loop then returns `value`."""
     return Done(value)
@@ -344,7 +339,7 @@ def _time_until(when: datetime) -> timedelta:
     return timedelta(seconds=when.timestamp() - now_ms() / 1000)
 
 
-def _inputs(task: Enqueuer[..., Any], inputs: Iterable[T]) -> Iterable[T]:
+def _inputs[T](task: Enqueuer[..., Any], inputs: Iterable[T]) -> Iterable[T]:
     task._check_inputs(inputs)
     return iter(inputs)
 

@@ -27,19 +27,16 @@ from ._topic import prepare_for_jobs, store
 from .job import Job
 from .listing import DeadJob, ListedJob, allow_missing_topic, arguments_in_order
 
-P = ParamSpec("P")
-Q = ParamSpec("Q")
-S = TypeVar("S")
-T = TypeVar("T")
-Input = TypeVar("Input", contravariant=True)
-R = TypeVar("R", covariant=True)
-DeadHandler = TypeVar("DeadHandler", bound=Callable[[DeadJob], object])
-
 BATCH_MAX = 1000
 """The broker's limit on the messages of one publish."""
 _WAITING: tuple[views.JobFilter, ...] = ("retrying", "delayed", "pending")
 """A job that becomes due between two lists is in the later one."""
-_NO_CONNECTION = object()
+
+# mypy would infer that a type parameter of `Enqueuer` is invariant, so that no task would be a `Task[..., object]`.
+P = ParamSpec("P")
+R = TypeVar("R", covariant=True)
+
+_NO_CONNECTION = sentinel("_NO_CONNECTION")
 """The default, so that `connection=None` fails instead of enqueuing outside the transaction."""
 _IN_TRANSACTION = (
     "this job's middleware has a transaction open, and the new job would run even after its rollback; "
@@ -47,13 +44,13 @@ _IN_TRANSACTION = (
 )
 
 
-class _TakesInput(Protocol[Input, Q, R]):
+class _TakesInput[Input, **Q, R](Protocol):
     """An `Enqueuer` with its first parameter split off. In the type of `self`, mypy cannot infer a `Concatenate`."""
 
     def enqueue(self, first: Input, /, *args: Q.args, **kwargs: Q.kwargs) -> Job[R]: ...
 
 
-class Enqueuer(Generic[P, R]):
+class Enqueuer(Generic[P, R]):  # noqa: UP046
     """Enqueues jobs of one task with the same options."""
 
     def __init__(self, registry: Registry, definition: Definition, options: Mapping[str, Any]) -> None:
@@ -87,23 +84,23 @@ class Enqueuer(Generic[P, R]):
         jobs = await _django.call(self._insert, [payload], False)
         return jobs[0] if jobs else await self._registry.async_client._run(self._enqueue(payload))
 
-    def enqueue_many(
+    def enqueue_many[T, **Q, S](
         self: _TakesInput[T, Q, S], inputs: Iterable[T], /, *args: Q.args, **kwargs: Q.kwargs
     ) -> list[Job[S]]:
         """Stores up to 1,000 jobs, all or none. Each has one input as its first argument, and they share the others.
 
         An `idempotency_key` applies to the whole batch. Otherwise like `enqueue`.
         """
-        task = cast("Enqueuer[..., S]", self)
+        task = cast(Enqueuer[..., S], self)
         if not (payloads := task._payloads(inputs, args, kwargs)):
             return []
         return task._insert(payloads, True) or task._registry.client._run(task._enqueue_many(payloads))
 
-    async def aenqueue_many(
+    async def aenqueue_many[T, **Q, S](
         self: _TakesInput[T, Q, S], inputs: Iterable[T], /, *args: Q.args, **kwargs: Q.kwargs
     ) -> list[Job[S]]:
         """As `enqueue_many`, for asyncio."""
-        task = cast("Enqueuer[..., S]", self)
+        task = cast(Enqueuer[..., S], self)
         if not (payloads := task._payloads(inputs, args, kwargs)):
             return []
         jobs = await _django.call(task._insert, payloads, True)
@@ -151,7 +148,7 @@ class Enqueuer(Generic[P, R]):
         idempotency_key: str | None = None,
         database: str | None = None,
         immediate: bool = False,
-    ) -> "Enqueuer[P, R]": ...
+    ) -> Enqueuer[P, R]: ...
 
     @overload
     def options(
@@ -164,7 +161,7 @@ class Enqueuer(Generic[P, R]):
         key: str | None = None,
         unique_key: str | None = None,
         priority: int | None = None,
-    ) -> "OutboxEnqueuer[P]": ...
+    ) -> OutboxEnqueuer[P]: ...
 
     def options(
         self,
@@ -180,7 +177,7 @@ class Enqueuer(Generic[P, R]):
         immediate: bool = False,
         connection: object = _NO_CONNECTION,
         table: str | None = None,
-    ) -> "Enqueuer[P, R] | OutboxEnqueuer[P]":
+    ) -> Enqueuer[P, R] | OutboxEnqueuer[P]:
         """Returns an enqueuer that adds these options. The task itself does not change.
 
         Args:
@@ -259,7 +256,7 @@ class Enqueuer(Generic[P, R]):
         """The first argument, which `_payload` puts first."""
         return next(iter(payload.values()))
 
-    def _with_options(self, options: Mapping[str, Any]) -> "Enqueuer[P, R]":
+    def _with_options(self, options: Mapping[str, Any]) -> Enqueuer[P, R]:
         return Enqueuer(self._registry, self._definition, options)
 
     def _payload(self, args: tuple[object, ...], kwargs: Mapping[str, object]) -> dict[str, object]:
@@ -273,7 +270,7 @@ class Enqueuer(Generic[P, R]):
         )
         return [Job(it.id, self._registry) for it in published]
 
-    def _store_all(
+    def _store_all[T](
         self, payloads: Sequence[Mapping[str, object]], send: Callable[[list[Outgoing]], Operation[T]]
     ) -> Operation[T]:
         messages = self._messages(payloads)
@@ -285,7 +282,7 @@ class Enqueuer(Generic[P, R]):
         return [Outgoing(payload, **_job_options(self._definition, shared, payload)) for payload in payloads]
 
 
-class OutboxEnqueuer(Generic[P]):
+class OutboxEnqueuer[**P]:
     """Enqueues jobs of one task in a PostgreSQL transaction. They exist only if it commits."""
 
     def __init__(
@@ -367,7 +364,7 @@ class _BaseTask(Enqueuer[P, R]):
         unsent = await _django.call(_django.unsent_arguments, self._registry, self._definition)
         return arguments_in_order([job for state in _WAITING async for job in self.alist_jobs(state)]) + unsent
 
-    def on_dead(self, handler: DeadHandler) -> DeadHandler:
+    def on_dead[F: Callable[[DeadJob], object]](self, handler: F) -> F:
         """Registers a function of a `DeadJob` for this task. `App.on_dead` describes when it runs."""
         check_dead_handler(handler)
         self._registry.warn_if_running("on_dead")

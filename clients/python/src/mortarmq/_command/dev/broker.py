@@ -113,5 +113,5 @@ def _read_zone() -> str:
         with closing(http.client.HTTPConnection(_HOST, int(_PORT), timeout=_CONFLICT_TIMEOUT)) as connection:
             connection.request("GET", "/v1/broker")
             return str(json.load(connection.getresponse())["zone"])
-    except (OSError, http.client.HTTPException, ValueError, KeyError, TypeError):
+    except OSError, http.client.HTTPException, ValueError, KeyError, TypeError:
         return ""

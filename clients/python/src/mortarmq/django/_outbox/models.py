@@ -1,7 +1,5 @@
 """The tables. A job moves from the first to the second when the broker has stored it."""
 
-from __future__ import annotations
-
 from django.db import models
 
 

@@ -15,7 +15,7 @@ import time
 from collections import defaultdict
 from collections.abc import Iterable, Sequence
 from dataclasses import replace
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 from django.db import connections, transaction
 
@@ -31,8 +31,7 @@ from . import routes
 from .models import SentJob, UnsentJob
 from .routes import Route
 
-T = TypeVar("T")
-Name = tuple[str, str]
+type Name = tuple[str, str]
 """The backend and the topic of a row."""
 
 _BATCH_MAX = 100
@@ -61,7 +60,7 @@ class _Position(NamedTuple):
     producer_id: int
     producer_seq: int
 
-    def plus(self, count: int) -> "_Position":
+    def plus(self, count: int) -> _Position:
         return _Position(self.producer_id, self.producer_seq + count)
 
 
@@ -188,7 +187,7 @@ class Sender:
             self._streams[name] = start.plus(len(rows))
         return published
 
-    def _run(self, route: Route, operation: Operation[T]) -> T:
+    def _run[T](self, route: Route, operation: Operation[T]) -> T:
         client = route.registry.client
 
         def check_age() -> None:
@@ -229,10 +228,7 @@ class Sender:
         self._published.clear()
 
 
-Row = TypeVar("Row", UnsentJob, SentJob)
-
-
-def _by_name(rows: Iterable[Row]) -> dict[Name, list[Row]]:
+def _by_name[Row: (UnsentJob, SentJob)](rows: Iterable[Row]) -> dict[Name, list[Row]]:
     groups = defaultdict(list)
     for row in rows:
         groups[row.backend, row.topic].append(row)

@@ -15,7 +15,7 @@ from .execution import Execution
 _SLOW_AFTER = 1.0
 """Most failovers end sooner. A job that gives up its slot may have to wait for a long job to get it back."""
 
-_open: set["BrokerWait"] = set()
+_open: set[BrokerWait] = set()
 
 
 class BrokerWait:

@@ -12,7 +12,7 @@ from .._worker.logs import identify
 from ..middleware import Middleware, RunningJob
 from .execution import Execution, Suspension
 
-Invoke = Callable[[Execution, Mapping[str, object]], Any]
+type Invoke = Callable[[Execution, Mapping[str, object]], Any]
 """Calls the function with the arguments of the job, and with the provided values by parameter."""
 
 

@@ -6,14 +6,10 @@ from collections.abc import Awaitable, Callable
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import suppress
 from contextvars import Context
-from typing import ParamSpec, TypeVar
 
 from ..._consumer.runtime import Heartbeat
 from .._worker.state import BLOCKED_AFTER
 from .execution import current_execution
-
-P = ParamSpec("P")
-T = TypeVar("T")
 
 _STOP_TIMEOUT = 1.0
 _CHECK_INTERVAL = 0.25
@@ -93,7 +89,7 @@ class OwnEventLoop(EventLoop):
 class _Executor(ThreadPoolExecutor):
     """Notes each call with its job. Canceling the job does not stop a call that has begun."""
 
-    def submit(self, function: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> Future[T]:
+    def submit[**P, T](self, function: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> Future[T]:
         call = super().submit(function, *args, **kwargs)
         if execution := current_execution.get():
             execution.thread_calls.add(call)

@@ -90,7 +90,7 @@ class DeadRoutine:
     def encode_result(self, result: object) -> None:
         return None
 
-    def _handlers_for(self, execution: Execution) -> Iterable["_DeadHandler"]:
+    def _handlers_for(self, execution: Execution) -> Iterable[_DeadHandler]:
         """They end with one that is suspended. This also logs and announces a death that no worker has seen."""
         death = execution.fields.get("dead_letter", {})
         # A message that has died in another group of the topic is no job of the task.

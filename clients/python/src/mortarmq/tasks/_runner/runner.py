@@ -30,7 +30,7 @@ from .routines import DeadRoutine, TaskRoutine, tracing_middleware
 
 _QUICK = 0.001
 """The end of a job that is quicker than this may be reported with those of the next, since a report costs as much."""
-_Queue = queue.SimpleQueue[Execution | None]
+type _Queue = queue.SimpleQueue[Execution | None]
 
 
 class Runner:

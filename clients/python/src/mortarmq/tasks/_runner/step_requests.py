@@ -3,7 +3,7 @@
 from collections.abc import Callable
 from concurrent.futures import CancelledError, Future
 from contextlib import suppress
-from typing import Any, TypeVar
+from typing import Any
 
 from ..._consumer import TRANSIENT
 from ..._operations import Operation, path
@@ -15,10 +15,8 @@ from .._worker.protocol import LEASE_ENDS_AT, Write
 from .broker_waits import BrokerWait
 from .execution import Execution
 
-T = TypeVar("T")
 
-
-def perform(execution: Execution, operation: Callable[[], Operation[T]], client: Client) -> T:
+def perform[T](execution: Execution, operation: Callable[[], Operation[T]], client: Client) -> T:
     """Repeats the operation until it succeeds or the attempt is over, so that an outage costs no attempt."""
     is_save = False
 

@@ -66,7 +66,7 @@ class AttemptSteps(Steps):
             return await step.place(record)
 
     def start(
-        self, name: str, task: "Enqueuer[..., Any]", payloads: Sequence[Payload], digest: str | None
+        self, name: str, task: Enqueuer[..., Any], payloads: Sequence[Payload], digest: str | None
     ) -> list[Job[Any]]:
         if set(task._registry.client._nodes.urls).isdisjoint(self._client._nodes.urls):
             raise Reject(f"{task.name}: its app has other nodes than this job's, so use `enqueue` in `step.run`")

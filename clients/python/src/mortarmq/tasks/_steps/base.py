@@ -28,7 +28,7 @@ from .transactions import check_no_transaction
 if TYPE_CHECKING:
     from ..task import Enqueuer
 
-Payload = dict[str, object]
+type Payload = dict[str, object]
 
 _NAME_BYTES_MAX = 200
 _CONTROLS = re.compile(r"[\x00-\x1f\x7f-\x9f]")
@@ -52,7 +52,7 @@ class Unsaved:
     changes: int
     """Those of its steps when the function got it."""
     is_canceled: bool = False
-    tentative: "Tentative | None" = None
+    tentative: Tentative | None = None
 
 
 @dataclass(slots=True)
@@ -300,7 +300,7 @@ class Steps(ABC):
 
     @abstractmethod
     def start(
-        self, name: str, task: "Enqueuer[..., Any]", payloads: Sequence[Payload], digest: str | None
+        self, name: str, task: Enqueuer[..., Any], payloads: Sequence[Payload], digest: str | None
     ) -> list[Job[Any]]:
         """Starts and saves children. It blocks."""
 

@@ -15,22 +15,22 @@ from contextlib import suppress
 from contextvars import ContextVar
 from functools import partial
 from types import FrameType
-from typing import Any, NamedTuple, TypeAlias
+from typing import Any, NamedTuple
 
-Branch: TypeAlias = "asyncio.Task[Any] | threading.Thread"
+type Branch = asyncio.Task[Any] | threading.Thread
 
 _LEAVES_WITH_BLOCK = dis.opmap["WITH_EXCEPT_START"]
 _LOOP_TURNS = 8
 """A result reaches the caller of `gather`, `wait` or `wait_for` in two turns of the event loop, and these may nest."""
 
-own_branch: ContextVar["Branch | None"] = ContextVar("mortarmq_own_branch", default=None)
+own_branch: ContextVar[Branch | None] = ContextVar("mortarmq_own_branch", default=None)
 """The branch of the task's function itself."""
-_origins: ContextVar[tuple["Origin", ...]] = ContextVar("mortarmq_origins", default=())
+_origins: ContextVar[tuple[Origin, ...]] = ContextVar("mortarmq_origins", default=())
 """The failures in this branch, and in those that have started it. A pool's thread has a context for each call."""
 
 
 class Waiter(NamedTuple):
-    future: "asyncio.Future[Any]"
+    future: asyncio.Future[Any]
     group: asyncio.TaskGroup | None = None
     """Is set if the future is a task that waits at the end of this group's block, where it may not be yet."""
 
@@ -124,12 +124,12 @@ async def take_loop_turns() -> None:
         await asyncio.sleep(0)
 
 
-def waiters_of(branch: "Branch | asyncio.Future[Any]") -> list[object]:
+def waiters_of(branch: Branch | asyncio.Future[Any]) -> list[object]:
     """The callbacks for the end of a task. The tasks of one `gather`, `wait` or `TaskGroup` share theirs."""
     return [callback for callback, _ in getattr(branch, "_callbacks", None) or ()]
 
 
-def waiting_chain(task: "asyncio.Task[Any]") -> list[Waiter]:
+def waiting_chain(task: asyncio.Task[Any]) -> list[Waiter]:
     """The task, and everything that waits for it, up to the task's function. asyncio has no interface for that."""
     found = [Waiter(task)]
     for future, _ in found:
@@ -138,7 +138,7 @@ def waiting_chain(task: "asyncio.Task[Any]") -> list[Waiter]:
     return found
 
 
-def _dependents(future: "asyncio.Future[Any]") -> Iterator[Waiter]:
+def _dependents(future: asyncio.Future[Any]) -> Iterator[Waiter]:
     """The tasks that await it, and the futures through which `gather`, `shield`, `wait` and `wait_for` do."""
     for callback in waiters_of(future):
         owner = getattr(callback, "__self__", None)
@@ -162,13 +162,13 @@ def _is_from_asyncio(function: object) -> bool:
     return getattr(function, "__module__", None) == asyncio.tasks.__name__
 
 
-def _tasks_above(branch: Branch) -> set["asyncio.Task[Any]"]:
+def _tasks_above(branch: Branch) -> set[asyncio.Task[Any]]:
     """It includes the branch if that is a task, but not the task's function."""
     chain = waiting_chain(branch) if isinstance(branch, asyncio.Task) else []
     return {it for it, _ in chain if isinstance(it, asyncio.Task) and it is not own_branch.get()}
 
 
-def _frames_of(task: "asyncio.Task[Any]") -> Iterator[FrameType]:
+def _frames_of(task: asyncio.Task[Any]) -> Iterator[FrameType]:
     coroutine: Any = task.get_coro()
     while frame := getattr(coroutine, "cr_frame", None):
         yield frame

@@ -93,7 +93,7 @@ class Captures:
             self._add_module(function.__globals__)
             # A decorator's wrapper of a module's function has the name of that function.
             if "<locals>" in function.__qualname__ or is_of_task:
-                variables = list(map(Variable, function.__code__.co_freevars, function.__closure__ or ()))
+                variables = list(map(Variable, function.__code__.co_freevars, function.__closure__ or (), strict=True))
                 variables += _defaults_of(function)
             # A function that a factory has made for a module captures that factory's variables.
             for used in map(function.__globals__.get, function.__code__.co_names if is_of_task else ()):
@@ -129,7 +129,9 @@ class Snapshot:
             if is_iterator or not _is_same(variable.value, value):
                 return variable.name
             for container, size, items in contents if is_last or self._rounds % interval == 0 else ():
-                if _size_of(container) != size or (items and not all(map(_is_same, _items_of(container), items))):
+                if _size_of(container) != size:
+                    return variable.name
+                if items and not all(map(_is_same, _items_of(container), items, strict=False)):
                     return variable.name
         return None
 
@@ -142,7 +144,7 @@ def _is_container(kind: type) -> bool:
     return is_own or kind in _CONTAINERS or kind in (SimpleNamespace, StringIO, BytesIO)
 
 
-def _arguments_of(call: "partial[Any]") -> list[Variable]:
+def _arguments_of(call: partial[Any]) -> list[Variable]:
     names: tuple[str, ...] = ()
     with suppress(AttributeError):
         code = call.func.__code__

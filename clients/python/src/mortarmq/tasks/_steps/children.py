@@ -5,7 +5,7 @@ import hashlib
 import itertools
 import json
 from collections.abc import Iterable, Mapping, Sequence
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any
 
 from ..._retry import encode_json
 from ...errors import InvalidRequestError, LeaseLostError, MortarMQError, Reject
@@ -22,7 +22,6 @@ from .saved import MISSING
 if TYPE_CHECKING:
     from ..task import Enqueuer
 
-T = TypeVar("T")
 
 JOBS_MAX = 1000
 _INPUTS_BYTES_MAX = 16 << 20
@@ -32,7 +31,7 @@ _STARTED = {"$step": "started"}
 
 async def start(
     step: OpenStep,
-    task: "Enqueuer[..., Any]",
+    task: Enqueuer[..., Any],
     inputs: Iterable[object] | None,
     args: tuple[object, ...],
     kwargs: Mapping[str, object],
@@ -83,7 +82,7 @@ async def _compare_input(step: OpenStep, payload: Payload, *, is_saved: bool) ->
 
 
 async def _store(
-    step: OpenStep, task: "Enqueuer[..., Any]", payloads: Sequence[Payload], digest: str | None
+    step: OpenStep, task: Enqueuer[..., Any], payloads: Sequence[Payload], digest: str | None
 ) -> list[Job[Any]]:
     """A cancellation cannot undo the request, so it takes effect afterwards, and is saved like that of a `run`."""
     steps = step.steps
@@ -123,7 +122,7 @@ def _add_to_round(step: OpenStep, jobs: list[Job[Any]]) -> None:
         step.round.children |= dict.fromkeys(jobs)
 
 
-def within_limit(name: str, items: Iterable[T]) -> list[T]:
+def within_limit[T](name: str, items: Iterable[T]) -> list[T]:
     """Stops at the first item too many, because a generator may be endless."""
     if len(listed := list(itertools.islice(items, JOBS_MAX + 1))) > JOBS_MAX:
         raise Reject(f"the step {name!r} has more than {JOBS_MAX} jobs; let each child start a part of them")
@@ -132,7 +131,7 @@ def within_limit(name: str, items: Iterable[T]) -> list[T]:
 
 def _encode(
     name: str,
-    task: "Enqueuer[..., Any]",
+    task: Enqueuer[..., Any],
     inputs: Iterable[object] | None,
     args: tuple[object, ...],
     kwargs: Mapping[str, object],

@@ -8,13 +8,12 @@ from contextlib import suppress
 from enum import Enum
 from functools import partial, reduce
 from types import MemberDescriptorType
-from typing import Any, NoReturn, TypeVar
+from typing import Any, NoReturn
 
 from ..._retry import encode_json
 from ...errors import Reject
 
-T = TypeVar("T")
-Refuse = Callable[[Reject], Reject]
+type Refuse = Callable[[Reject], Reject]
 """Records a refusal, so that it counts even if the function catches it."""
 
 _DEPTH_MAX = 4
@@ -53,7 +52,7 @@ def encode_error(error: BaseException, depth: int = 0) -> dict[str, Any]:
                 saved.setdefault("objects", {})[name] = form
             else:
                 saved["attributes"][name] = _copy(value)
-        except (TypeError, ValueError, LookupError, RecursionError, SyntaxError, Reject):
+        except TypeError, ValueError, LookupError, RecursionError, SyntaxError, Reject:
             saved.setdefault("lost", []).append(name)
     if isinstance(error, BaseExceptionGroup):
         saved["errors"] = [encode_error(it, depth) for it in error.exceptions]
@@ -180,7 +179,7 @@ def _path_of(kind: type) -> str:
     return f"{kind.__module__}:{kind.__qualname__}"
 
 
-def _find_class(path: str, base: type[T]) -> type[T]:
+def _find_class[T](path: str, base: type[T]) -> type[T]:
     module, _, name = path.partition(":")
     if "<locals>" in name:
         raise LookupError(f"the class {name} is defined inside a function")
@@ -198,7 +197,7 @@ def _find_class(path: str, base: type[T]) -> type[T]:
     return found.pop()
 
 
-def _subclasses(kind: type[T]) -> Iterator[type[T]]:
+def _subclasses[T](kind: type[T]) -> Iterator[type[T]]:
     for subclass in type.__subclasses__(kind):
         yield subclass
         yield from _subclasses(subclass)
@@ -207,7 +206,7 @@ def _subclasses(kind: type[T]) -> Iterator[type[T]]:
 def _is_json(value: object) -> bool:
     try:
         return type(value) is not _Unsaved and _copy(value) == value
-    except (TypeError, ValueError, RecursionError, Reject):
+    except TypeError, ValueError, RecursionError, Reject:
         return False
 
 

@@ -5,7 +5,7 @@ import itertools
 import weakref
 from collections.abc import Callable, Coroutine, Sequence
 from contextvars import ContextVar
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any
 
 from ...errors import Reject
 from .. import _waiting
@@ -23,9 +23,8 @@ from .transactions import Watch
 if TYPE_CHECKING:
     from ..task import Enqueuer
 
-T = TypeVar("T")
 
-direct_call: ContextVar["InlineSteps | None"] = ContextVar("mortarmq_direct_call", default=None)
+direct_call: ContextVar[InlineSteps | None] = ContextVar("mortarmq_direct_call", default=None)
 _numbers = itertools.count(1)
 
 
@@ -39,7 +38,7 @@ class InlineSteps(Steps):
         self._loop = loop
         self._sleeps: set[OpenStep] = set()
 
-    def __enter__(self) -> "InlineSteps":
+    def __enter__(self) -> InlineSteps:
         self._outer = (direct_call.get(), own_branch.get())
         direct_call.set(self)
         own_branch.set(current_branch())
@@ -64,7 +63,7 @@ class InlineSteps(Steps):
             await step.let_others_act()
 
     def start(
-        self, name: str, task: "Enqueuer[..., Any]", payloads: Sequence[Payload], digest: str | None
+        self, name: str, task: Enqueuer[..., Any], payloads: Sequence[Payload], digest: str | None
     ) -> list[Job[Any]]:
         return [self._run_child(task, payload) for payload in payloads]
 
@@ -78,7 +77,7 @@ class InlineSteps(Steps):
                 results.append(error)
         return results
 
-    def _run_child(self, task: "Enqueuer[..., Any]", payload: Payload) -> Job[Any]:
+    def _run_child(self, task: Enqueuer[..., Any], payload: Payload) -> Job[Any]:
         child, job_id = task._definition, f"inline-{next(_numbers)}"
         arguments = child.codec.decode_arguments(payload)
         child.check_direct_call((), arguments)
@@ -95,7 +94,7 @@ class InlineSteps(Steps):
             )
         return _InlineJob(job_id, task._registry, result_of(outcome, job_id, task._registry), cause)
 
-    def _await(self, coroutine: Coroutine[Any, Any, T]) -> T:
+    def _await[T](self, coroutine: Coroutine[Any, Any, T]) -> T:
         if self._loop and not is_on_event_loop():
             return asyncio.run_coroutine_threadsafe(coroutine, self._loop).result()
         return self.threads.submit(asyncio.run, coroutine).result()

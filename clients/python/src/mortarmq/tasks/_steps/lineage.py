@@ -16,7 +16,7 @@ _PARENT = "mortarmq-parent"
 
 
 def child_options(
-    parent: Execution, step: str, task: "Enqueuer[..., Any]", payloads: Sequence[Mapping[str, object]]
+    parent: Execution, step: str, task: Enqueuer[..., Any], payloads: Sequence[Mapping[str, object]]
 ) -> dict[str, Any]:
     """Refuses a child that could only run after one of its ancestors, or that lacks the key for its order."""
     job, child, options = parent.message, task._definition, dict(task._options)

@@ -4,7 +4,7 @@ import json
 from collections.abc import Callable
 from dataclasses import dataclass
 from functools import partial
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 from ..._retry import encode_json
 from ...errors import Reject
@@ -16,11 +16,9 @@ from .open_step import POLL_INTERVAL, Ending, OpenStep, Round, current_round
 from .run import call_function, encode_value
 from .saved import MISSING
 
-R = TypeVar("R", covariant=True)
-
 
 @dataclass(frozen=True, slots=True)
-class Done(Generic[R]):
+class Done[R]:
     """Ends a loop, if its function returns this."""
 
     value: R
@@ -44,7 +42,7 @@ async def loop(step: OpenStep, function: Callable[[Any], Any], state: object) ->
                 return Ending(error=error)
             _check_unchanged(step, snapshot, is_last=isinstance(result, Done))
             await _wait_for_children(step, this_round)
-        except (Suspension, BaseExceptionGroup):
+        except Suspension, BaseExceptionGroup:
             # The resume does not repeat a change in the function of a step.
             _check_unchanged(step, snapshot, is_last=True)
             raise

@@ -11,7 +11,7 @@ from collections.abc import Callable, Coroutine
 from contextlib import suppress
 from contextvars import ContextVar, copy_context
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Any, NamedTuple, Self, TypeVar, cast
+from typing import TYPE_CHECKING, Any, NamedTuple, Self, cast
 
 from ...errors import Reject
 from ...message import check_str
@@ -25,14 +25,13 @@ if TYPE_CHECKING:
     from ..job import Job
     from .base import Steps
 
-T = TypeVar("T")
 
 POLL_INTERVAL = 0.005
 _DOZE = 0.05
 _THREAD_START = 0.025
 _LATE_MARGIN = 1.0
 
-inside_run: ContextVar["OpenStep | None"] = ContextVar("mortarmq_inside_run", default=None)
+inside_run: ContextVar[OpenStep | None] = ContextVar("mortarmq_inside_run", default=None)
 """The step whose function is running."""
 
 
@@ -40,17 +39,17 @@ inside_run: ContextVar["OpenStep | None"] = ContextVar("mortarmq_inside_run", de
 class Round:
     """One call of the function of a loop."""
 
-    steps: "Steps"
+    steps: Steps
     prefix: str
     """Precedes the names of its steps."""
-    outer: "Round | None"
+    outer: Round | None
     names: list[str] = field(default_factory=list)
     """The names that it has used, also in its own loops."""
-    children: dict["Job[Any]", None] = field(default_factory=dict)
+    children: dict[Job[Any], None] = field(default_factory=dict)
     """The jobs that it has started, and has not seen end."""
     is_over: bool = False
 
-    def with_outer(self) -> list["Round"]:
+    def with_outer(self) -> list[Round]:
         return [self, *self.outer.with_outer()] if self.outer else [self]
 
 
@@ -72,7 +71,7 @@ class Ending(NamedTuple):
 class OpenStep:
     """Surrounds a blocking step. Any `Reject` that leaves it is a refusal, which the function cannot catch for good."""
 
-    def __init__(self, steps: "Steps", name: str, *, is_hidden: bool = False) -> None:
+    def __init__(self, steps: Steps, name: str, *, is_hidden: bool = False) -> None:
         check_str("the name of a step", name)
         self.steps = steps
         self.round = this_round if (this_round := current_round.get()) and this_round.steps is steps else None
@@ -145,7 +144,8 @@ class OpenStep:
         saved = self.steps.tagged(self.name, await self.read(self.name), kind)
         earlier = None
         if saved is not MISSING and self._has_no_result(saved):
-            saved, earlier = MISSING, saved.get("overtaken")
+            earlier = saved.get("overtaken")
+            saved = MISSING
 
         if saved is MISSING:
             if kind in ("run", "wait"):
@@ -244,11 +244,11 @@ class OpenStep:
         await self.sleep(_THREAD_START)
         await self.let_others_act()
 
-    async def offload(self, method: Callable[..., T], *arguments: object) -> T:
+    async def offload[T](self, method: Callable[..., T], *arguments: object) -> T:
         """Calls a method that blocks."""
         return method(*arguments)
 
-    async def finish(self, work: Coroutine[Any, Any, T]) -> T:
+    async def finish[T](self, work: Coroutine[Any, Any, T]) -> T:
         """Raises a cancellation only once the work has ended."""
         return await work
 
@@ -257,7 +257,7 @@ class OpenStep:
 
     async def doze(self) -> None:
         """Returns at `wake`, or after a short time. The first call only prepares for that."""
-        if signal := cast("threading.Event | None", self._signal):
+        if signal := cast(threading.Event | None, self._signal):
             signal.wait(_DOZE)
             signal.clear()
         else:
@@ -272,7 +272,7 @@ class OpenStep:
 
 
 class AsyncStep(OpenStep):
-    branch: "asyncio.Task[Any]"
+    branch: asyncio.Task[Any]
     _was_awaited = False
 
     def has_lost_race(self) -> bool:
@@ -295,11 +295,11 @@ class AsyncStep(OpenStep):
 
     let_others_begin = let_others_act
 
-    async def offload(self, method: Callable[..., T], *arguments: object) -> T:
+    async def offload[T](self, method: Callable[..., T], *arguments: object) -> T:
         """No cancellation can stop the method halfway."""
         return await asyncio.wrap_future(self.steps.threads.submit(copy_context().run, method, *arguments))
 
-    async def finish(self, work: Coroutine[Any, Any, T]) -> T:
+    async def finish[T](self, work: Coroutine[Any, Any, T]) -> T:
         task = asyncio.ensure_future(work)
         try:
             return await asyncio.shield(task)
@@ -312,7 +312,7 @@ class AsyncStep(OpenStep):
         await asyncio.sleep(seconds)
 
     async def doze(self) -> None:
-        if signal := cast("asyncio.Event | None", self._signal):
+        if signal := cast(asyncio.Event | None, self._signal):
             timer = self.branch.get_loop().call_later(_DOZE, signal.set)
             try:
                 await signal.wait()
@@ -336,10 +336,10 @@ class AsyncStep(OpenStep):
         return asyncio.CancelledError()
 
 
-def _silence_suspension(task: "asyncio.Task[Any]") -> None:
+def _silence_suspension(task: asyncio.Task[Any]) -> None:
     """asyncio logs an exception that nothing has read, and the function need not read the tasks of a race."""
 
-    def read(future: "asyncio.Future[Any]") -> None:
+    def read(future: asyncio.Future[Any]) -> None:
         # Reading any other exception would hide it.
         if isinstance(getattr(future, "_exception", None), Suspension):
             future.exception()

@@ -85,7 +85,7 @@ class Order:
     def elapsed_ms(self) -> int:
         return round((time.monotonic() - self._started_at) * 1000)
 
-    def begin(self, step: "OpenStep") -> bool:
+    def begin(self, step: OpenStep) -> bool:
         """Returns whether it has put something that must be durable before the step acts."""
         with self._lock:
             has_put = self._overtake(step)
@@ -111,7 +111,7 @@ class Order:
             self._changed_at = time.monotonic()
             return has_put
 
-    async def await_result(self, step: "OpenStep", record: dict[str, Any], earlier: Position | None) -> None:
+    async def await_result(self, step: OpenStep, record: dict[str, Any], earlier: Position | None) -> None:
         """Notes that a step has no result yet. It is saved as `record` if another overtakes it.
 
         Args:
@@ -132,30 +132,30 @@ class Order:
                 step.overtaken = was_overtaken
                 self._mark_overtaken(step)
 
-    def give_up_result(self, step: "OpenStep") -> None:
+    def give_up_result(self, step: OpenStep) -> None:
         """Follows an end that may never be saved. A later run must not hold the step for those that begin after it."""
         with self._lock:
             if step.overtaken and step in self._marked[step.prefix]:
                 step.put_open(_later_of(step.overtaken, self._latest.get(step.prefix, MISSING)))
             self._stop_awaiting(step)
 
-    def keep_unordered(self, step: "OpenStep", record: dict[str, Any]) -> None:
+    def keep_unordered(self, step: OpenStep, record: dict[str, Any]) -> None:
         """Follows the result of a sleep or start that has saved no order."""
         with self._lock:
             self._unordered[step.name] = (step, record)
             if len(self._open) > 1:
                 self._put_unordered()
 
-    def has_overlapped(self, step: "OpenStep") -> bool:
+    def has_overlapped(self, step: OpenStep) -> bool:
         return step.has_begun_beside_others or self._last_begun != step.name
 
-    def stop_replaying(self, step: "OpenStep") -> None:
+    def stop_replaying(self, step: OpenStep) -> None:
         with self._lock:
             self._replaying.discard(step)
             if not self._replaying:
                 self._wake(_NO_REPLAY)
 
-    async def replay(self, step: "OpenStep", position: Position | None, saved: set[str]) -> None:
+    async def replay(self, step: OpenStep, position: Position | None, saved: set[str]) -> None:
         """Queues a saved result. `saved` has the names in its `after` that are saved."""
         step.position = position
         if position:
@@ -176,14 +176,14 @@ class Order:
             self._enqueue(step, has_failed=False)
             self.stop_replaying(step)
 
-    async def place(self, step: "OpenStep", record: dict[str, Any] | None, *, has_failed: bool = False) -> None:
+    async def place(self, step: OpenStep, record: dict[str, Any] | None, *, has_failed: bool = False) -> None:
         """Queues a result that is new in this run, behind all saved ones. It puts the `record`, if there is one."""
         self.stop_replaying(step)
         await self._hold_overtaken(step)
         await self._wait(step, lambda: _NO_REPLAY if self._replaying else None)
         self.put_now(step, record, has_failed=has_failed)
 
-    def put_now(self, step: "OpenStep", record: dict[str, Any] | None, *, has_failed: bool = False) -> None:
+    def put_now(self, step: OpenStep, record: dict[str, Any] | None, *, has_failed: bool = False) -> None:
         """As `place`, without waiting for the results that come first."""
         with self._lock:
             if record is None:
@@ -198,7 +198,7 @@ class Order:
                 step.put()
             self._enqueue(step, has_failed=has_failed)
 
-    async def take_turn(self, step: "OpenStep") -> None:
+    async def take_turn(self, step: OpenStep) -> None:
         """Returns when the function has got the earlier results, and has had time to act on the last one."""
         await self._wait(step, lambda: None if next(iter(self._queue)) is step else step)
         if self._follows_result or self.threads.has_others():
@@ -207,7 +207,7 @@ class Order:
             await self._mark_late(step)
         self._follows_result = len(self._open) > 1
 
-    async def _mark_late(self, step: "OpenStep") -> None:
+    async def _mark_late(self, step: OpenStep) -> None:
         """Its replay would be in time, although no step may have begun that shows the difference."""
         await step.outlast(step.deadline, 0)
         with self._lock:
@@ -217,7 +217,7 @@ class Order:
             step.put()
         await step.offload(step.steps.values.flush)
 
-    def leave(self, step: "OpenStep") -> None:
+    def leave(self, step: OpenStep) -> None:
         with self._lock:
             if step not in self._open:
                 return
@@ -244,7 +244,7 @@ class Order:
             step.put()
         return bool(unordered)
 
-    def _stop_awaiting(self, step: "OpenStep") -> None:
+    def _stop_awaiting(self, step: OpenStep) -> None:
         step.open_record = None
         self._burst.pop(step, None)
         self._ahead.pop(step, None)
@@ -257,7 +257,7 @@ class Order:
             self._burst.clear()
             self._last_ended_in = None
 
-    def _overtake(self, step: "OpenStep") -> bool:
+    def _overtake(self, step: OpenStep) -> bool:
         """Any step may be caused by a timer, unless it follows the end of another in the same branch."""
         self._note_change()
         if step.branch is self._last_ended_in:
@@ -276,7 +276,7 @@ class Order:
             step.steps.values.put(prefix + self._latest_name, position)
         return bool(prefixes)
 
-    def _mark_overtaken(self, step: "OpenStep") -> None:
+    def _mark_overtaken(self, step: OpenStep) -> None:
         """Saving each open step again at every overtake would make a large pool expensive, so they share one value."""
         if step.open_record and step.overtaken:
             step.put_open({**step.overtaken, "latest": step.prefix + self._latest_name})
@@ -287,11 +287,11 @@ class Order:
         """Differs in each run, because a run that is still catching up must not replace the value of an earlier one."""
         return f"${secrets.token_hex(16)}.order"
 
-    def _is_held(self, step: "OpenStep") -> bool:
+    def _is_held(self, step: OpenStep) -> bool:
         """Whether the step that has overtaken it in an earlier run has yet to begin."""
         return step.overtaken is not None and not self._is_obsolete and step.overtaken["begun"] not in self._has_ended
 
-    async def _hold_overtaken(self, step: "OpenStep") -> None:
+    async def _hold_overtaken(self, step: OpenStep) -> None:
         if not (position := step.overtaken):
             return
 
@@ -315,11 +315,11 @@ class Order:
     def _position(self, after: list[str]) -> Position:
         return {"after": after, "begun": self._last_begun, "ms": self.elapsed_ms}
 
-    def _enqueue(self, step: "OpenStep", *, has_failed: bool) -> None:
+    def _enqueue(self, step: OpenStep, *, has_failed: bool) -> None:
         self._queue[step] = None
         self._after = [*self._after[:1], *[*self._after[1:], step.name][-_FAILED_MAX:]] if has_failed else [step.name]
 
-    async def _wait(self, step: "OpenStep", find_obstacle: Callable[[], Hashable]) -> None:
+    async def _wait(self, step: OpenStep, find_obstacle: Callable[[], Hashable]) -> None:
         """Each obstacle wakes only its own waiters, because a job may have thousands of open steps."""
         while True:
             with self._lock:
@@ -334,6 +334,6 @@ class Order:
             step.wake()
 
 
-def _later_of(position: Position, other: Position) -> Position:
-    """Both are of one run. The `other` may be `MISSING`."""
+def _later_of(position: Position, other: Position | MISSING) -> Position:
+    """Both are of one run."""
     return position if other is MISSING or other["ms"] < position["ms"] else other

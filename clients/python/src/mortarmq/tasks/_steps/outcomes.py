@@ -12,7 +12,7 @@ from ..job import JobFailedError, ResultUnavailableError, stored_result
 from .open_step import OpenStep
 from .saved import SavedValues
 
-Outcome = dict[str, Any]
+type Outcome = dict[str, Any]
 """`{"value", "topic"}`, or `{"error": {"state", "state_name", "cause", "message", "topic"}}`. A saved one has an `id`.
 
 `state` is only copied, for the application and for workers of 0.5.0.

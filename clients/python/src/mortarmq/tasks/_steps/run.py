@@ -25,7 +25,7 @@ from .saved import MISSING
 from .transactions import Watch, check_no_transaction
 
 
-async def run(step: OpenStep, call: "functools.partial[Any]", converter: Converter) -> Ending:
+async def run(step: OpenStep, call: functools.partial[Any], converter: Converter) -> Ending:
     provided = _provided_to(call)
     cursors = step.steps.cursors
     variables = step.steps.captures.variables_of(call) if cursors.unsaved else []
@@ -192,7 +192,7 @@ async def _call_in_middleware(step: OpenStep, call: Callable[..., Any], provided
     return ending
 
 
-def _provided_to(call: "functools.partial[Any]") -> dict[str, Middleware]:
+def _provided_to(call: functools.partial[Any]) -> dict[str, Middleware]:
     """The parameters with a default from `provide` that the call leaves open."""
     function = call.func
     # Reading a signature takes longer than the rest of a saved step.

@@ -4,7 +4,7 @@ import json
 import threading
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar, cast
+from typing import TYPE_CHECKING, Any, NamedTuple, cast
 
 from ..._operations import Operation, path, start_children
 from ..._retry import Request, encode_json
@@ -19,9 +19,8 @@ from .._worker.protocol import VALUE_BYTES_MAX
 if TYPE_CHECKING:
     from ..task import Enqueuer
 
-T = TypeVar("T")
 
-MISSING: Any = object()
+MISSING = sentinel("MISSING")
 """Stands for a name without a value, since `None` is a value."""
 
 _NAMES_MAX = 100_000
@@ -172,7 +171,7 @@ class SavedValues(Values):
             self._flush()
 
     def start(
-        self, name: str, task: "Enqueuer[..., Any]", payloads: Sequence[Mapping[str, object]], digest: str | None
+        self, name: str, task: Enqueuer[..., Any], payloads: Sequence[Mapping[str, object]], digest: str | None
     ) -> list[str] | None:
         """Stores children, and saves their ids in the same commit. Returns `None` while their topic is moving."""
         if not payloads:
@@ -282,7 +281,7 @@ class SavedValues(Values):
 
         self._write(save, self._client)
 
-    def _write(self, operation: Callable[[], Operation[T]], client: Client) -> T:
+    def _write[T](self, operation: Callable[[], Operation[T]], client: Client) -> T:
         try:
             return perform(self._execution, operation, client)
         except StaleLeaseError:
@@ -313,7 +312,7 @@ class SavedValues(Values):
                 self._is_closed and (self.flushes_at_close or WAITING_FOR in self._pending)
             ):
                 self.flush()
-        except (LeaseLostError, Reject):
+        except LeaseLostError, Reject:
             # The next step gets the same error.
             pass
         except MortarMQError as error:

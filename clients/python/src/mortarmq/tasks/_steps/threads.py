@@ -6,6 +6,7 @@ in the next. Python has no interface for that, so this reads where each thread i
 
 import asyncio
 import math
+import sys
 import threading
 import time
 from collections import Counter
@@ -16,7 +17,6 @@ from traceback import walk_stack
 from types import CodeType, FrameType
 from typing import TYPE_CHECKING
 
-from ..._frames import thread_frames
 from .branches import Branch, own_branch, take_loop_turns
 
 if TYPE_CHECKING:
@@ -30,7 +30,7 @@ _THREADING = {it.__module__ for it in (threading.Thread, futures.Future, futures
 
 
 class Threads:
-    def __init__(self, open_steps: set["OpenStep"]) -> None:
+    def __init__(self, open_steps: set[OpenStep]) -> None:
         self._open = open_steps
         self._known: set[threading.Thread] = set()
         """The function's own thread, and those that have called a step."""
@@ -46,7 +46,7 @@ class Threads:
     def has_others(self) -> bool:
         return len(self._known) > (threading.current_thread() in self._known)
 
-    async def let_act(self, step: "OpenStep") -> None:
+    async def let_act(self, step: OpenStep) -> None:
         """Includes the event loop of an async function whose step is on a thread."""
         if self.has_others():
             await _look_until(self._are_idle, step)
@@ -61,12 +61,12 @@ class Threads:
     def first_deadline(self) -> float:
         """When the first thread stops waiting because of a timeout, by `time.monotonic`. It is infinite without one."""
         now = time.monotonic()
-        with thread_frames() as frames:
-            known = [frames.get(it.ident or 0) for it in self._outside_steps()]
-            waits = [it.f_locals for it in known if it and it.f_code is threading.Condition.wait.__code__]
-            timeouts = {it.get("waiter"): it["timeout"] for it in waits if it.get("timeout") is not None}
-            self._deadlines = {lock: self._deadlines.get(lock, now + timeout) for lock, timeout in timeouts.items()}
-            return min(self._deadlines.values(), default=math.inf)
+        frames = sys._current_frames()
+        known = [frames.get(it.ident or 0) for it in self._outside_steps()]
+        waits = [it.f_locals for it in known if it and it.f_code is threading.Condition.wait.__code__]
+        timeouts = {it.get("waiter"): it["timeout"] for it in waits if it.get("timeout") is not None}
+        self._deadlines = {lock: self._deadlines.get(lock, now + timeout) for lock, timeout in timeouts.items()}
+        return min(self._deadlines.values(), default=math.inf)
 
     def _outside_steps(self) -> set[threading.Thread]:
         self._known -= {it for it in self._known.copy() if not it.is_alive()}
@@ -75,10 +75,10 @@ class Threads:
     def _are_idle(self) -> bool:
         known = {it.ident for it in self._outside_steps()}
         # All threads are read at the same moment, so none can wake another in between.
-        with thread_frames() as frames:
-            del frames[threading.get_ident()]
-            watched = [it for ident, it in frames.items() if ident in known or _is_racing(it)]
-            return not [it for it in watched if not self._is_waiting(it, frames)]
+        frames = sys._current_frames()
+        del frames[threading.get_ident()]
+        watched = [it for ident, it in frames.items() if ident in known or _is_racing(it)]
+        return not [it for it in watched if not self._is_waiting(it, frames)]
 
     def _is_waiting(self, frame: FrameType, frames: Mapping[int, FrameType]) -> bool:
         if frame.f_globals.get("__name__") in _THREADING:
@@ -90,7 +90,7 @@ class Threads:
         return self._looks[place] >= _LOOKS_MAX
 
 
-async def _look_until(condition: Callable[[], bool], step: "OpenStep") -> None:
+async def _look_until(condition: Callable[[], bool], step: OpenStep) -> None:
     for _ in range(_LOOKS_MAX):
         if step.is_late or step.steps.suspension() or condition():
             return
@@ -106,7 +106,7 @@ def _is_unwoken(frame: FrameType, frames: Mapping[int, FrameType]) -> bool:
     match frame.f_code.co_qualname:
         case "_worker":
             return True
-        case "Thread.join" | "Thread._wait_for_tstate_lock":
+        case "Thread.join":
             return getattr(frame.f_locals.get("self"), "ident", None) in {*frames, threading.get_ident()}
         case "Condition.wait" if threading.Thread.start.__code__ not in _innermost_calls(frame):
             variables = frame.f_locals

@@ -11,7 +11,7 @@ from typing import Any
 from .branches import waiting_chain
 
 
-async def seconds_to_timeout(task: "asyncio.Task[Any]") -> float:
+async def seconds_to_timeout(task: asyncio.Task[Any]) -> float:
     """The time until a timer makes the function stop waiting for this task. It is infinite without one.
 
     Call it in another task, because a running one does not show what it awaits.
@@ -19,7 +19,7 @@ async def seconds_to_timeout(task: "asyncio.Task[Any]") -> float:
     return first_deadline(task) - task.get_loop().time()
 
 
-def first_deadline(task: "asyncio.Task[Any]") -> float:
+def first_deadline(task: asyncio.Task[Any]) -> float:
     """When that is, on the clock of the event loop. In the task itself, it finds only the timers of other tasks."""
     deadlines = [
         when for it, group in waiting_chain(task) if isinstance(it, asyncio.Task) for when in _deadlines(it, group)
@@ -27,7 +27,7 @@ def first_deadline(task: "asyncio.Task[Any]") -> float:
     return min(deadlines, default=float("inf"))
 
 
-def _deadlines(task: "asyncio.Task[Any]", group: asyncio.TaskGroup | None) -> list[float]:
+def _deadlines(task: asyncio.Task[Any], group: asyncio.TaskGroup | None) -> list[float]:
     """The task's timers, or those around its `group`.
 
     A middleware is a generator beside these coroutines, so its timer is not found, and limits each run.

@@ -23,7 +23,7 @@ class Watch:
         self._is_attempt = is_attempt
         self._is_direct = is_direct
 
-    def __enter__(self) -> "Watch":
+    def __enter__(self) -> Watch:
         self._outer = (_provided.get(), _outer_depths.get(), job_depths.get(), _job_provided.get())
         if self._is_attempt:
             _provided.set(())

@@ -19,8 +19,8 @@ from .dispatcher import Dispatcher
 from .logs import warn_of_tasks
 from .monitor import Monitor
 
-_Phase = Literal["start", "run", "stop"]
-_Item = Mapping[str, Any]
+type _Phase = Literal["start", "run", "stop"]
+type _Item = Mapping[str, Any]
 
 _RETRY_INTERVAL = 1.0
 _STOP_TIMEOUT = 1.0

@@ -10,7 +10,7 @@ from .logs import is_fatal
 from .protocol import RELEASE, Settlement
 from .state import Attempt, StopCause
 
-Result = Mapping[str, Any]
+type Result = Mapping[str, Any]
 """The broker's response to one settlement or renewal."""
 
 _BATCH_BYTES_MAX = 512 << 10

@@ -12,10 +12,10 @@ VALUE_BYTES_MAX = 65_536
 LEASE_ENDS_AT = "lease_ends_at"
 """A field that the dispatcher adds to a job for its runner: the time before which its lease cannot have ended."""
 
-Write = tuple[str, dict[str, object], bytes]
+type Write = tuple[str, dict[str, object], bytes]
 """The path, query and body of a POST that stores finished work under a lease: a save or a transaction."""
 
-Action = Literal["ack", "nack", "release", "postpone", "dead", "committed", "stopped"]
+type Action = Literal["ack", "nack", "release", "postpone", "dead", "committed", "stopped"]
 """A transaction has already acked a `committed` job. The dispatcher decides how a `stopped` one is settled."""
 
 

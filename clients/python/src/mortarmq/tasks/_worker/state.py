@@ -18,7 +18,7 @@ BLOCKED_AFTER = 1.0
 BLOCKED_LEASES_MAX = 5
 """A block of this many lease lengths counts as a hang, unless a timeout allows more."""
 
-StopCause = Literal["timeout", "cancel", "lost lease", "grace"]
+type StopCause = Literal["timeout", "cancel", "lost lease", "grace"]
 
 
 @dataclass(slots=True, eq=False)
@@ -34,7 +34,7 @@ class Attempt:
     lease_ends_at: float
     """Counts from the start of the request that has granted or renewed the lease, so it is never too late."""
     is_renewed: bool = True
-    runner: "RunnerState | None" = None
+    runner: RunnerState | None = None
     has_slot: bool = False
     start_by: float = math.inf
     started_at: float | None = None
