@@ -56,6 +56,16 @@ class Opaque:
 
 Size = enum.IntEnum("Size", "SMALL")
 Speed = enum.IntEnum("Speed", "SLOW")
+UNSET = sentinel("UNSET")
+
+type Name = str
+type Counts = dict[Name, int]
+type Tree = int | list[Tree]
+type Table[Row, Key] = dict[Key, list[Row]]
+type Same[T] = T
+type Lines = Line | list[Lines]
+type Limit = int | UNSET
+type Undefined = list[Missing]  # noqa: F821
 
 
 def identity_task(app, annotation):
@@ -100,6 +110,9 @@ def test_values_keep_their_types(app):
         (Literal["a"] | None, "b", "expected"),
         (Any, uuid4(), "needs an annotation"),
         (dict, {1: 2}, "only str keys"),
+        (Counts, {"a": "1"}, "expected int"),
+        (Tree, [1, [["2"]]], "expected"),
+        (Table[Same[int], str], {"a": ["1"]}, "expected int"),
         (UUID, "nonsense", "valid UUID"),
         (Annotated[int, Field(gt=0)], 0, "greater than 0"),
         (Line, Line(Decimal(1), "many"), "count|int"),
@@ -119,6 +132,33 @@ def test_bad_argument_fails_before_any_request(annotation, value, text, stub):
     with pytest.raises(TypeError, match=f"(?s)the argument value is invalid.*({text})"):
         identity_task(App(Client(stub.url)), annotation).enqueue(value)
     assert stub.requests == []
+
+
+@pytest.mark.parametrize(
+    ("annotation", "value"),
+    [
+        (Tree, [1, [[2]]]),
+        (Table[Table[int, str], Name], {"a": [{"b": [1]}]}),
+        (Lines, [[Line(Decimal(1), 2)]]),
+        (frozendict[str, Line], frozendict(a=Line(Decimal(1), 2))),
+    ],
+)
+def test_aliases_and_frozen_dicts_keep_their_values(app, annotation, value):
+    job = identity_task(app, annotation).enqueue(value)
+    app.drain()
+    assert (job.result(), type(job.result())) == (value, type(value))
+
+
+def test_sentinel_stands_for_an_argument_that_is_left_out(app):
+    @app.task(unique=True)
+    def given(limit: Limit = UNSET, line: Line | UNSET = UNSET) -> list[bool]:
+        return [limit is not UNSET, line is not UNSET]
+
+    jobs = [given.enqueue(), given.enqueue(1), given.enqueue(line=Line(Decimal(1), 2))]
+    app.drain()
+    assert [it.result() for it in jobs] == [[False, False], [True, False], [False, True]]
+    with pytest.raises(TypeError, match="expected int, not this sentinel"):
+        given.enqueue(UNSET)
 
 
 def test_equivalent_values_are_accepted(app):
@@ -176,8 +216,10 @@ sys.modules["pydantic"] = None
 from mortarmq.tasks import App, TaskWorker
 app = App()
 
+type Tree[T] = T | list[Tree[T]]
+
 @app.task
-def plain(a: dict[str, list[int | None]], b) -> str: ...
+def plain(a: dict[str, list[int | None]], b, c: Tree[int]) -> str: ...
 TaskWorker(app)
 
 @app.task
@@ -190,7 +232,10 @@ rich.enqueue(uuid.uuid4())
     )
 
 
-@pytest.mark.parametrize(("annotation", "text"), [(socket.socket, "has no JSON form"), ("Missing", "at run time")])
+@pytest.mark.parametrize(
+    ("annotation", "text"),
+    [(socket.socket, "has no JSON form"), ("Missing", "at run time"), (list[Undefined], "at run time")],
+)
 def test_unusable_annotation_keeps_the_worker_from_starting(annotation, text):
     identity_task(app := App(), annotation)
     with pytest.raises(TypeError, match=text):
@@ -272,3 +317,32 @@ def count(user: str, db: OnlyForTheTypeChecker = provide(database)) -> DefinedLa
 
 def test_deferred_annotations_are_not_evaluated_at_the_import():
     subprocess.run([sys.executable, "-c", DEFERRED], check=True)
+
+
+LAZY = """
+import sys
+from mortarmq.tasks import App, TaskWorker, step
+lazy from fractions import Fraction
+lazy import not_installed
+app = App()
+
+@app.task
+def halve(number: Fraction) -> Fraction:
+    def divide() -> not_installed.Text:
+        return str(number / 2)
+    return Fraction(step.run("divide", divide))
+
+assert "fractions" not in sys.modules
+job = halve.enqueue(Fraction(1, 3))
+app.drain()
+assert job.result(0) == Fraction(1, 6)
+
+@app.task
+def broken(thing: not_installed.Thing): ...
+TaskWorker(app)
+"""
+
+
+def test_lazy_imports_in_annotations_wait_for_the_first_use(mortarmq_broker):
+    output = subprocess.run([sys.executable, "-c", LAZY], capture_output=True, text=True).stderr
+    assert output.endswith("broken: its annotations must be defined at run time, but No module named 'not_installed'\n")

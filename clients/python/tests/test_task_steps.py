@@ -7,6 +7,8 @@ import functools
 import gc
 import itertools
 import sqlite3
+import subprocess
+import sys
 import threading
 import time
 from contextlib import suppress
@@ -159,6 +161,36 @@ def test_a_round_may_change_only_what_outlasts_its_run(app, is_direct):
     assert (recorded, calls) == ([0, 1], 2)
     with pytest.raises(Reject, match="has changed 'into'"):
         call(True)
+
+
+def test_a_round_may_not_change_a_list_in_a_frozendict(app):
+    @app.task
+    def parent() -> None:
+        pages = frozendict(seen=[])
+        step.loop("rounds", lambda _: pages["seen"].append(1) or step.done(), 0)
+
+    with pytest.raises(Reject, match="has changed 'pages'"):
+        parent()
+
+
+LAZY_CACHE = """
+from mortarmq.tasks import App, step
+lazy from caches import shared
+
+@App().task
+def parent():
+    step.loop("before the import", lambda _: step.done(), 0)
+    cache = shared
+    step.loop("rounds", lambda _: cache.append(1) or step.done(), 0)
+
+parent()
+assert shared == [1]
+"""
+
+
+def test_a_round_may_change_what_its_module_imports_lazily(tmp_path):
+    (tmp_path / "caches.py").write_text("shared = []")
+    subprocess.run([sys.executable, "-c", LAZY_CACHE], cwd=tmp_path, check=True)
 
 
 def new_service():

@@ -495,6 +495,7 @@ def test_a_bad_option_is_named(option):
         (Reject, "instead of raising"),
         (ValueError, "instead of raising"),
         ([Publish("next", [1])], "output would be lost"),
+        (frozendict(next=Publish("next", [1])), "output would be lost"),
         (Outgoing(1), "output would be lost"),
         (map(print, [1]), "instead of doing its work"),
         (Future(), "pending future"),

@@ -129,7 +129,7 @@ def warn_if_suspicious(message: Delivery, result: object) -> None:
 
 
 def _items(result: object) -> Iterable[object]:
-    if isinstance(result, dict):
+    if isinstance(result, dict | frozendict):
         return [*result, *result.values()]
     return result if isinstance(result, list | tuple | set) else [result]
 

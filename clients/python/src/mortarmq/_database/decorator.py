@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any, Concatenate, NamedTuple, Protocol, overlo
 from uuid import UUID
 
 from .._consumer.handler import DECLARE_TASK, MAY_SKIP, SetupError, check_callable
-from .._signatures import signature_of
+from .._signatures import annotated_signature_of
 from ..errors import Reject
 from ..message import Delivery, handled
 from . import key_text
@@ -172,6 +172,6 @@ def check_key(key: object) -> None:
 def _declared_signature(function: Callable[..., Any]) -> inspect.Signature:
     """Is empty if the function does not declare one."""
     try:
-        return signature_of(function)
+        return annotated_signature_of(function)
     except TypeError, ValueError:
         return inspect.Signature()

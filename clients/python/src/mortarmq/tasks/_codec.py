@@ -4,8 +4,8 @@ import functools
 import inspect
 import operator
 import typing
-from collections.abc import Callable, Collection, Mapping
-from contextlib import suppress
+from collections.abc import Callable, Collection, Iterator, Mapping
+from contextlib import contextmanager, suppress
 from types import NoneType, SimpleNamespace, UnionType
 from typing import Any, NamedTuple, NoReturn
 
@@ -13,7 +13,7 @@ from .._consumer.handler import MAY_SKIP
 from .._signatures import annotations_of, signature_of
 from ..message import Publish
 from ._key import canonical, with_sorted_sets
-from ._plain import Convert, plain_converter
+from ._plain import Convert, plain_converter, without_alias
 
 
 class Converter(NamedTuple):
@@ -29,10 +29,10 @@ class Codec:
         self._name = name
         self._provided = provided
         self._signature = signature_of(function)
-        try:
+        with _needing_definitions(name):
             hints = _type_hints(function, provided)
-        except NameError as error:
-            raise TypeError(f"{name}: its annotations must be defined at run time, but {error}") from None
+            returns = _stored_type(hints.pop("return", Any))
+            hints = {parameter: _without_sentinels(it) for parameter, it in hints.items()}
 
         self._parameters: dict[str, Converter] = {}
         self._other_keywords: Converter | None = None
@@ -46,7 +46,6 @@ class Codec:
                 self._parameters[parameter.name] = converter
 
         self._positional_count = sum(it.kind is it.POSITIONAL_OR_KEYWORD for it in self._signature.parameters.values())
-        returns = _stored_type(hints.get("return", Any))
         self._result = _converter(returns | None if hasattr(function, MAY_SKIP) else returns, f"{name}: the result")
 
     def encode_arguments(
@@ -127,7 +126,7 @@ def encode_by_type(value: object) -> object:
 def result_converter(function: Callable[..., object], subject: str) -> Converter:
     """For the value of any callable. Without a return annotation that is defined at run time, it must be plain JSON."""
     annotation: Any = Any
-    with suppress(NameError, KeyError, TypeError):
+    with suppress(NameError, ImportError, KeyError, TypeError):
         target = function.func if isinstance(function, functools.partial) else function
         returns = {"return": annotations_of(target)["return"]}
         holder = SimpleNamespace(__annotations__=returns, __wrapped__=target)
@@ -146,6 +145,15 @@ def _cached_converter(annotation: Any) -> Converter:
     return _converter(annotation, "")
 
 
+@contextmanager
+def _needing_definitions(subject: str) -> Iterator[None]:
+    """Evaluating an annotation or an alias looks its names up, which runs their lazy imports."""
+    try:
+        yield
+    except (NameError, ImportError) as error:
+        raise TypeError(f"{subject}: its annotations must be defined at run time, but {error}") from None
+
+
 def _type_hints(function: Callable[..., object], provided: Collection[str]) -> dict[str, Any]:
     """Skips the provided parameters, whose types may be imported only for the type checker."""
     if not provided:
@@ -159,8 +167,9 @@ def _type_hints(function: Callable[..., object], provided: Collection[str]) -> d
 
 def _converter(annotation: Any, subject: str) -> Converter:
     """Plain JSON types never go through pydantic, so that installing it does not change what they accept."""
-    if convert := plain_converter(annotation):
-        return Converter(convert, convert)
+    with _needing_definitions(subject):
+        if convert := plain_converter(annotation):
+            return Converter(convert, convert)
 
     name = inspect.formatannotation(annotation)
     try:
@@ -178,11 +187,23 @@ def _converter(annotation: Any, subject: str) -> Converter:
 
 def _stored_type(returns: Any) -> Any:
     """A job that returns `Publish` has the result `None`."""
-    is_union = isinstance(returns, UnionType)
-    members = typing.get_args(returns) if is_union else (returns,)
-    return functools.reduce(
-        operator.or_, (NoneType if it in (Publish, NoReturn, typing.Never) else it for it in members)
-    )
+    members = (NoneType if it in (Publish, NoReturn, typing.Never) else it for it in _members_of(returns))
+    return functools.reduce(operator.or_, members)
+
+
+def _without_sentinels(annotation: Any) -> Any:
+    """In `limit: int | UNSET = UNSET`, the sentinel stands for an argument that is left out, and never travels."""
+    members = _members_of(annotation)
+    others = [it for it in members if not isinstance(it, sentinel)]
+    return functools.reduce(operator.or_, others) if 0 < len(others) < len(members) else annotation
+
+
+def _members_of(annotation: Any) -> list[Any]:
+    """The alternatives of a union, or else the annotation alone."""
+    meaning = without_alias(annotation)
+    if isinstance(meaning, UnionType):
+        return [member for it in typing.get_args(meaning) for member in _members_of(it)]
+    return [NoneType if meaning is None else meaning]
 
 
 JSON = _converter(Any, "a value")

@@ -5,14 +5,38 @@ import math
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from types import NoneType, UnionType
-from typing import Any, Literal, get_args, get_origin
+from typing import Any, Literal, TypeAliasType, get_args, get_origin
 
 type Convert = Callable[[Any], Any]
 """Returns a copy that shares no container with its argument, or raises `ValueError`."""
 
 
-def plain_converter(annotation: Any) -> Convert | None:
-    """`None` unless the annotation consists only of JSON types. Their values need the same check in both directions."""
+def without_alias(annotation: Any) -> Any:
+    """The type that the name from a `type` statement stands for. Any other annotation stays as it is."""
+    alias = get_origin(annotation) or annotation
+    if not isinstance(alias, TypeAliasType):
+        return annotation
+
+    value, bound = alias.__value__, dict(zip(alias.__type_params__, get_args(annotation), strict=False))
+    if bound and value in alias.__type_params__:
+        value = bound.get(value, value)
+    elif bound and (parameters := getattr(value, "__parameters__", ())):
+        if len(get_args(annotation)) != len(alias.__type_params__):
+            # The arguments do not pair with the parameters, as with defaults or `*Ts`. That is left to pydantic.
+            return annotation
+        value = value[*(bound.get(it, it) for it in parameters)]
+    return without_alias(value)
+
+
+def plain_converter(annotation: Any, aliases: tuple[tuple[object, Convert], ...] = ()) -> Convert | None:
+    """`None` unless the annotation consists only of JSON types. Their values need the same check in both directions.
+
+    Args:
+        aliases: The aliases that enclose this annotation, with their converters. A recursive alias refers to one.
+    """
+    if (meaning := without_alias(annotation)) is not annotation:
+        return _alias_converter(annotation, meaning, aliases)
+
     origin, arguments = get_origin(annotation) or annotation, get_args(annotation)
     if origin is Any or origin is object:
         return _any
@@ -27,16 +51,29 @@ def plain_converter(annotation: Any) -> Convert | None:
         return functools.partial(_literal, arguments) if is_plain else None
 
     if origin is UnionType:
-        members = [convert for it in arguments if (convert := plain_converter(it))]
+        members = [convert for it in arguments if (convert := plain_converter(it, aliases))]
         return functools.partial(_union, annotation, members) if len(members) == len(arguments) else None
     if origin in (list, Sequence):
-        item = plain_converter(arguments[0] if arguments else Any)
+        item = plain_converter(arguments[0] if arguments else Any, aliases)
         return item and functools.partial(_list, item)
     if origin in (dict, Mapping):
         key, value = arguments or (str, Any)
-        item = plain_converter(value) if key in (str, Any) else None
+        item = plain_converter(value, aliases) if without_alias(key) in (str, Any) else None
         return item and functools.partial(_dict, item)
     return None
+
+
+def _alias_converter(alias: object, meaning: object, aliases: tuple[tuple[object, Convert], ...]) -> Convert | None:
+    for enclosing, convert in aliases:
+        if enclosing == alias:
+            return convert
+
+    def recurse(value: object) -> object:
+        assert converter is not None, "an alias that is not plain JSON has converted a value"
+        return converter(value)
+
+    converter = plain_converter(meaning, (*aliases, (alias, recurse)))
+    return converter
 
 
 def _any(value: object) -> object:

@@ -9,12 +9,20 @@ from contextlib import suppress
 from enum import Enum
 from functools import lru_cache, partial
 from io import BytesIO, IOBase, StringIO
-from types import BuiltinMethodType, CellType, FunctionType, MemberDescriptorType, MethodType, SimpleNamespace
+from types import (
+    BuiltinMethodType,
+    CellType,
+    FunctionType,
+    LazyImportType,
+    MemberDescriptorType,
+    MethodType,
+    SimpleNamespace,
+)
 from typing import Any, NamedTuple
 
 from .saved import MISSING
 
-_CONTAINERS = {list, tuple, set, dict, deque, bytearray, Counter, OrderedDict, defaultdict}
+_CONTAINERS = {list, tuple, set, dict, frozendict, deque, bytearray, Counter, OrderedDict, defaultdict}
 _LIBRARIES = ("site-packages", "dist-packages", sysconfig.get_path("stdlib"), __file__.rpartition("tasks")[0])
 """An object of a library may be a client or a logger, which changes itself."""
 _ITEMS_MAX = 100_000
@@ -42,6 +50,8 @@ class Captures:
         self._lasting: dict[int, object] = {}
         """Cells and values, by `id`. Keeping them prevents the reuse of an id."""
         self._modules: set[int] = set()
+        self._lazy_imports: list[tuple[dict[str, object], str]] = []
+        """The variables of modules that had no value yet, each with its namespace."""
         followed: set[int] = set()
         for function in task_functions:
             for variable in self._walk(function, followed, is_of_task=True):
@@ -49,6 +59,7 @@ class Captures:
 
     def variables_of(self, function: object) -> list[Variable]:
         """Includes the arguments of a `partial`, and the variables of the local functions that it captures."""
+        self._lasting |= {id(it): it for it in [variables.get(name) for variables, name in self._lazy_imports]}
         return [it for it in self._walk(function, set(), is_of_task=False) if id(it.cell) not in self._lasting]
 
     def contents_of(self, value: object) -> list[tuple[Any, int, list[object] | None]]:
@@ -107,7 +118,9 @@ class Captures:
     def _add_module(self, variables: dict[str, object]) -> None:
         if id(variables) not in self._modules:
             self._modules.add(id(variables))
-            self._lasting |= {id(it): it for it in list(variables.values())}
+            items = list(variables.items())
+            self._lasting |= {id(it): it for _, it in items}
+            self._lazy_imports += [(variables, name) for name, it in items if type(it) is LazyImportType]
 
 
 class Snapshot:
@@ -172,7 +185,7 @@ def _items_of(container: Any) -> list[object]:
         slots = {name: getattr(container, name, None) for name in _slots_of(type(container))}
         attributes = slots | getattr(container, "__dict__", {})
         return [it for name, it in attributes.items() if not name.startswith("_")]
-    return [*container, *container.values()] if isinstance(container, dict) else list(container)
+    return [*container, *container.values()] if isinstance(container, dict | frozendict) else list(container)
 
 
 def _slots_of(kind: type) -> list[str]:

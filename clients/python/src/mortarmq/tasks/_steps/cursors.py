@@ -73,7 +73,7 @@ def _outline(value: object, depth: int = 0) -> str:
     """The text of a scalar, or of the start of a container. It is empty for any other object, whose text may vary."""
     if issubclass(type(value), _SCALARS):
         return repr(value)
-    if type(value) is dict:
+    if type(value) is dict or type(value) is frozendict:
         value = list(islice(value.values(), _ITEMS_MAX))
     if type(value) not in (list, tuple) or depth == _DEPTH_MAX:
         return ""
