@@ -117,7 +117,7 @@ def test_rollback_drops_only_its_jobs(tasks, run, framework):
 @on_each_database
 def test_manual_savepoint_drops_only_its_jobs(tasks, run, database):
     with transaction.atomic(database):
-        savepoint = transaction.savepoint(database)
+        savepoint = transaction.savepoint_create(database)
         tasks.echo.enqueue(1)
         transaction.savepoint_rollback(savepoint, database)
         tasks.echo.enqueue(2)
