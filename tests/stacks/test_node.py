@@ -21,10 +21,7 @@ STACKS = {
     "jest": "jest@30.5.2",
     "next-14": "next@14.2.35 react@18.3.1 react-dom@18.3.1",
     "next-16": "next@16.5.3 react@19.3.1 react-dom@19.3.1",
-    "node-tools": (
-        "publint@0.3.25 @arethetypeswrong/cli@0.18.6 esbuild@0.28.2 "
-        f"typescript@7.1.2 {TYPES}"
-    ),
+    "node-tools": f"publint@0.3.25 @arethetypeswrong/cli@0.18.6 esbuild@0.28.2 typescript@7.1.2 {TYPES}",
     "typescript-5": f"typescript@5.9.3 {TYPES}",
 }
 
