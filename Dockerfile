@@ -1,7 +1,7 @@
 # Image of a MortarMQ node. Build it with: docker build -t mortarmq .
 # See docs/operating/deploying.md for the required configuration.
 
-FROM rust:1.95-bookworm AS build
+FROM rust:1.100-bookworm AS build
 WORKDIR /src
 COPY . .
 # Create the data directory here, because the runtime image has no shell. A new volume inherits its owner.

@@ -37,13 +37,13 @@ jobs:
       - uses: actions/setup-python@v6
         if: matrix.part == 'client_tests' || matrix.part == 'lints'
         with:
-          python-version: "3.11"
+          python-version-file: .python-version
           cache: pip
           cache-dependency-path: tests/requirements.txt
       - uses: actions/setup-node@v5
         if: matrix.part == 'client_tests' || matrix.part == 'lints'
         with:
-          node-version: 20
+          node-version: 26
           cache: npm
           cache-dependency-path: "**/package-lock.json"
 

@@ -31,10 +31,10 @@ jobs:
       - uses: ./.github/actions/rust
       - uses: actions/setup-python@v6
         with:
-          python-version: "3.11"
+          python-version-file: .python-version
       - uses: actions/setup-node@v5
         with:
-          node-version: 20
+          node-version: 26
       # Tests that need root or further tools are skipped. The workflow Checks runs them.
       - run: CI=false cargo test --locked
       - run: bash .ci/release ${TAG:+--tag "$TAG"} target/release-files
@@ -117,10 +117,9 @@ jobs:
       - uses: actions/download-artifact@v5
         with:
           name: release
-      # Trusted publishing needs a newer npm than Node.js 20 has.
       - uses: actions/setup-node@v5
         with:
-          node-version: 24
+          node-version: 26
       - run: |
           version=${GITHUB_REF_NAME#v}
           channel=latest

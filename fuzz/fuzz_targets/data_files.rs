@@ -288,7 +288,7 @@ fn seal_records(mut rest: &mut [u8]) {
 }
 
 fn seal_rows(rows: &mut [u8], first_seq: u64) {
-    for (row, seq) in rows.chunks_exact_mut(24).zip(first_seq..) {
+    for (row, seq) in rows.as_chunks_mut::<24>().0.iter_mut().zip(first_seq..) {
         let crc = crc_in_partition(&[&seq.to_le_bytes(), &row[..22]].concat());
         row[22..].copy_from_slice(&crc[..2]);
     }

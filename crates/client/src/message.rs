@@ -178,7 +178,7 @@ pub(crate) fn address_transaction(
 /// its delivery ids.
 pub(crate) fn clear_ack_seqs(frame: &mut [u8], items: usize) {
     // The items follow the length, opcode, subscription_id and count. Each starts with kind u8, partition u16 and seq u64.
-    for item in frame[9..].chunks_exact_mut(ACK_ITEM_BYTES).take(items) {
+    for item in frame[9..].as_chunks_mut::<ACK_ITEM_BYTES>().0.iter_mut().take(items) {
         item[3..11].fill(0);
     }
 }

@@ -5,12 +5,12 @@
 
 use std::ffi::OsStr;
 use std::sync::Arc;
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 use fuser::{
-    AccessFlags, BsdFileFlags, Errno, FileAttr, FileHandle, FileType, Filesystem, FopenFlags, Generation, INodeNo,
-    LockOwner, OpenFlags, RenameFlags, ReplyAttr, ReplyCreate, ReplyData, ReplyDirectory, ReplyEmpty, ReplyEntry,
-    ReplyOpen, ReplyStatfs, ReplyWrite, Request, TimeOrNow, WriteFlags,
+    AccessFlags, Errno, FallocateFlags, FileAttr, FileHandle, FileType, Filesystem, FopenFlags, Generation, INodeNo,
+    LockOwner, Mode, OpenFlags, Owner, RenameFlags, ReplyAttr, ReplyCreate, ReplyData, ReplyDirectory, ReplyEmpty,
+    ReplyEntry, ReplyOpen, ReplyStatfs, ReplyWrite, Request, SecurityContext, SetAttr, WriteFlags,
 };
 use rustix::fs::OFlags;
 
@@ -38,9 +38,9 @@ impl Operations {
         act(&mut self.0.lock())
     }
 
-    fn make(&self, parent: INodeNo, name: &OsStr, node: NewNode, mode: u32) -> Result<FileAttr, Errno> {
+    fn make(&self, parent: INodeNo, name: &OsStr, node: NewNode, mode: Mode) -> Result<FileAttr, Errno> {
         self.with(|state| {
-            let inode = state.inodes.make(parent.0, name, node, permissions(mode))?;
+            let inode = state.inodes.make(parent.0, name, node, mode.bits())?;
             state.inodes.attributes(inode)
         })
     }
@@ -59,29 +59,12 @@ impl Filesystem for Operations {
         answer_attributes(reply, self.with(|state| state.inodes.attributes(inode.0)));
     }
 
-    fn setattr(
-        &self,
-        _: &Request,
-        inode: INodeNo,
-        mode: Option<u32>,
-        _uid: Option<u32>,
-        _gid: Option<u32>,
-        size: Option<u64>,
-        _atime: Option<TimeOrNow>,
-        _mtime: Option<TimeOrNow>,
-        _ctime: Option<SystemTime>,
-        _: Option<FileHandle>,
-        _crtime: Option<SystemTime>,
-        _chgtime: Option<SystemTime>,
-        _bkuptime: Option<SystemTime>,
-        _: Option<BsdFileFlags>,
-        reply: ReplyAttr,
-    ) {
+    fn setattr(&self, _: &Request, inode: INodeNo, change: SetAttr, _: Option<FileHandle>, _: bool, reply: ReplyAttr) {
         let answer = self.with(|state| {
-            if let Some(mode) = mode {
-                state.inodes.set_permissions(inode.0, permissions(mode))?;
+            if let Some(mode) = change.mode {
+                state.inodes.set_permissions(inode.0, mode.bits())?;
             }
-            if let Some(size) = size {
+            if let Some(size) = change.size {
                 state.inodes.set_len(inode.0, size)?;
             }
             state.inodes.attributes(inode.0)
@@ -89,14 +72,36 @@ impl Filesystem for Operations {
         answer_attributes(reply, answer);
     }
 
-    fn mknod(&self, _: &Request, parent: INodeNo, name: &OsStr, mode: u32, _: u32, _: u32, reply: ReplyEntry) {
-        if mode & S_IFMT != S_IFREG {
+    fn mknod(
+        &self,
+        _: &Request,
+        parent: INodeNo,
+        name: &OsStr,
+        kind: FileType,
+        mode: Mode,
+        _: Mode,
+        _: u32,
+        _: Owner,
+        _: &[SecurityContext<'_>],
+        reply: ReplyEntry,
+    ) {
+        if kind != FileType::RegularFile {
             return reply.error(Errno::EOPNOTSUPP);
         }
         answer_entry(reply, self.make(parent, name, NewNode::File, mode));
     }
 
-    fn mkdir(&self, _: &Request, parent: INodeNo, name: &OsStr, mode: u32, _: u32, reply: ReplyEntry) {
+    fn mkdir(
+        &self,
+        _: &Request,
+        parent: INodeNo,
+        name: &OsStr,
+        mode: Mode,
+        _: Mode,
+        _: Owner,
+        _: &[SecurityContext<'_>],
+        reply: ReplyEntry,
+    ) {
         answer_entry(reply, self.make(parent, name, NewNode::Directory, mode));
     }
 
@@ -116,6 +121,7 @@ impl Filesystem for Operations {
         new_parent: INodeNo,
         new_name: &OsStr,
         flags: RenameFlags,
+        _: Option<Owner>,
         reply: ReplyEmpty,
     ) {
         if flags.bits() & !RENAME_NOREPLACE != 0 {
@@ -126,8 +132,8 @@ impl Filesystem for Operations {
         answer_empty(reply, self.with(|state| state.inodes.rename(from, to, replaces)));
     }
 
-    fn open(&self, _: &Request, inode: INodeNo, flags: OpenFlags, reply: ReplyOpen) {
-        if is_refused(flags.0) {
+    fn open(&self, _: &Request, inode: INodeNo, flags: OpenFlags, _: bool, reply: ReplyOpen) {
+        if is_refused(flags) {
             return reply.error(Errno::EOPNOTSUPP);
         }
         // For O_TRUNC, the kernel truncates the file with a separate setattr.
@@ -137,11 +143,23 @@ impl Filesystem for Operations {
         }
     }
 
-    fn create(&self, _: &Request, parent: INodeNo, name: &OsStr, mode: u32, _: u32, flags: i32, reply: ReplyCreate) {
+    fn create(
+        &self,
+        _: &Request,
+        parent: INodeNo,
+        name: &OsStr,
+        mode: Mode,
+        _: Mode,
+        flags: OpenFlags,
+        _: bool,
+        _: Owner,
+        _: &[SecurityContext<'_>],
+        reply: ReplyCreate,
+    ) {
         if is_refused(flags) {
             return reply.error(Errno::EOPNOTSUPP);
         }
-        match self.with(|state| state.create(parent.0, name, permissions(mode))) {
+        match self.with(|state| state.create(parent.0, name, mode.bits())) {
             Ok((attributes, handle)) => {
                 let handle = FileHandle(handle);
                 reply.created(&NO_TIME, &attributes, GENERATION, handle, FopenFlags::FOPEN_DIRECT_IO);
@@ -266,28 +284,24 @@ impl Filesystem for Operations {
         handle: FileHandle,
         offset: u64,
         length: u64,
-        mode: i32,
+        mode: FallocateFlags,
         reply: ReplyEmpty,
     ) {
-        if mode & !FALLOC_FL_KEEP_SIZE != 0 {
+        if mode.bits() & !FALLOC_FL_KEEP_SIZE != 0 {
             return reply.error(Errno::EOPNOTSUPP);
         }
         let range = offset..offset.saturating_add(length);
         let answer = self.with(|state| {
             let inode = state.handles.find(handle.0)?.inode;
-            state.inodes.reserve(inode, range, mode == 0)
+            state.inodes.reserve(inode, range, mode.is_empty())
         });
         answer_empty(reply, answer);
     }
 }
 
-fn permissions(mode: u32) -> u16 {
-    (mode & 0o7777) as u16
-}
-
 /// Whether the flags ask for synchronous writes. These are not modeled, so they are rejected rather than faked.
-fn is_refused(flags: i32) -> bool {
-    OFlags::from_bits_retain(flags.cast_unsigned()).contains(OFlags::DSYNC)
+fn is_refused(flags: OpenFlags) -> bool {
+    OFlags::from_bits_retain(flags.0.cast_unsigned()).contains(OFlags::DSYNC)
 }
 
 fn answer_entry(reply: ReplyEntry, answer: Result<FileAttr, Errno>) {
@@ -312,7 +326,5 @@ pub(crate) fn answer_empty(reply: ReplyEmpty, answer: Result<(), Errno>) {
 }
 
 // Linux's values in FUSE requests. The libraries define them only when they are compiled for Linux.
-const S_IFMT: u32 = 0o170_000;
-const S_IFREG: u32 = 0o100_000;
 const RENAME_NOREPLACE: u32 = 1;
 const FALLOC_FL_KEEP_SIZE: i32 = 1;

@@ -32,7 +32,8 @@ impl Budget {
         STEPS_PER_CHILD.set(self.steps_per_child);
         NAME_WIDTH.set(self.name_width);
         ERRORS_LEFT.set(ERRORS_MAX);
-        Some(work()).filter(|_| STEPS_LEFT.get() > 0)
+        let result = work();
+        (STEPS_LEFT.get() > 0).then_some(result)
     }
 }
 

@@ -113,7 +113,7 @@ impl LinkEvent {
             count: fixed.get_u32(),
             wall: WallTime::new(fixed.get_u64()),
             commit_index: CommitIndex::new(fixed.get_u64()),
-            runs: runs.chunks_exact(RUN_BYTES).map(run).collect(),
+            runs: runs.as_chunks::<RUN_BYTES>().0.iter().map(|bytes| run(bytes)).collect(),
         }))
     }
 }

@@ -336,7 +336,7 @@ fn parse(path: &Path, bytes: &[u8]) -> Result<Identity, IdentityError> {
     let (incarnation, node_id, state) = (fields.get_u32_le(), NodeId::new(fields.get_u16_le()), fields.get_u8());
     let state = IdentityState::of(state).ok_or_else(|| corrupt(STATE_AT, "the state field has an unknown value"))?;
     fields.advance(3);
-    let peers = fields.chunks_exact(PEER_BYTES).map(|mut peer| NodeId::new(peer.get_u16_le())).collect();
+    let peers = fields.as_chunks::<PEER_BYTES>().0.iter().map(|peer| NodeId::new(u16::from_le_bytes(*peer))).collect();
     let identity = Identity { cluster_id, node_id, incarnation, peers, state };
     identity.check().map_err(|what| corrupt(0, what))?;
     // Re-encoding checks the skipped fields, and the length against the number of peers.

@@ -122,6 +122,10 @@ pub fn is_host(name: &str) -> bool {
 
 /// The crypto provider for both sides. It is always passed explicitly, because other code could set the process default.
 #[must_use]
+#[expect(
+    deprecated,
+    reason = "it only lacks post-quantum key exchange, for which every client would have to compile AWS-LC"
+)]
 pub fn provider() -> Arc<CryptoProvider> {
     Arc::new(ring::default_provider())
 }

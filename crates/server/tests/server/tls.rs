@@ -71,7 +71,7 @@ fn tls_stream(node: &Node, address: SocketAddr) -> StreamOwned<ClientConnection,
     let mut roots = RootCertStore::empty();
     let ca = CertificateDer::from_pem_file(node.dir.path().join("ca.pem")).expect("a certificate");
     roots.add(ca).expect("a CA");
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = mortarmq_transport::provider();
     let config = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions().expect("1.2, 1.3");
     let config = config.with_root_certificates(roots).with_no_client_auth();
     let name = ServerName::try_from("localhost").expect("a name");

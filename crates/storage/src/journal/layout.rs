@@ -200,7 +200,7 @@ pub(super) fn is_begun(sector: &[u8], place: &BatchPosition, offset: u64) -> boo
 /// Returns the payload of raw sectors, with the marks removed.
 fn payload_of(raw: &[u8]) -> Vec<u8> {
     let mut payload = Vec::with_capacity(raw.len() / SECTOR_BYTES * SECTOR_PAYLOAD_BYTES);
-    for sector in raw.chunks_exact(SECTOR_BYTES) {
+    for sector in raw.as_chunks::<SECTOR_BYTES>().0 {
         payload.extend_from_slice(&sector[MARK_BYTES..]);
     }
     payload

@@ -454,7 +454,7 @@ fn read_batch(window: &mut Window, place: &BatchPosition, batches_end: u64) -> s
     // The batch checksum cannot detect one valid mark replacing another, because each mark ends with its own CRC.
     let is_of_batch = |(sector, offset)| Mark::of(sector, place.generations, offset) == Mark::Batch(place.batch);
     let offsets = (place.offset..).step_by(SECTOR_BYTES);
-    if !raw.chunks_exact(SECTOR_BYTES).zip(offsets).all(is_of_batch) {
+    if !raw.as_chunks::<SECTOR_BYTES>().0.iter().zip(offsets).all(is_of_batch) {
         return Ok(None);
     }
     let hash = super::layout::batch_hash(raw);

@@ -389,7 +389,7 @@ impl SegmentReader {
             read => read.map_err(|source| read_error(&path(), start, source))?,
         }
         let mut lines = Vec::with_capacity(bytes.len() / INDEX_ENTRY_BYTES);
-        for (line, seq) in bytes.chunks_exact(INDEX_ENTRY_BYTES).zip(from.get()..) {
+        for (line, seq) in bytes.as_chunks::<INDEX_ENTRY_BYTES>().0.iter().zip(from.get()..) {
             match IndexRow::parse(line, Seq::new(seq), topic, partition) {
                 Some(line) => lines.push(line),
                 None if !lines.is_empty() => break,

@@ -223,7 +223,7 @@ impl Given {
         };
         let lines = records.split_to(line_bytes);
         let (mut begin, mut ends, mut rest) = (0, Vec::new(), &records[..]);
-        for (line, seq) in lines.chunks_exact(INDEX_ENTRY_BYTES).zip(first.get()..) {
+        for (line, seq) in lines.as_chunks::<INDEX_ENTRY_BYTES>().0.iter().zip(first.get()..) {
             let seq = Seq::new(seq);
             let line = IndexRow::parse_received(line, seq, topic, partition)
                 .ok_or("a received index entry fails its checksum")?;

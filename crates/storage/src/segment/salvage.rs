@@ -77,7 +77,7 @@ impl<'a> Salvage<'a> {
     /// without a key, so that groups hold it as unreadable and go on.
     pub(crate) fn rebuild_index(&mut self, segment: &Bytes, key_and_size: KeyAndSize) {
         let FileIdentity { topic, partition, number, .. } = self.identity;
-        let rows = self.contents[FILE_HEADER_BYTES..].chunks_exact_mut(INDEX_ENTRY_BYTES);
+        let rows = self.contents[FILE_HEADER_BYTES..].as_chunks_mut::<INDEX_ENTRY_BYTES>().0.iter_mut();
         let mut next_offset = FILE_HEADER_BYTES;
         for (row, seq) in rows.zip((number..).map(Seq::new)) {
             let intact = IndexRow::parse(row, seq, topic, partition);

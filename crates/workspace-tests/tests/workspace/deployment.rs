@@ -70,8 +70,8 @@ fn another_port_another_rust_and_another_version_are_found() {
     let report = found_with("Dockerfile", "7190", "7195");
     assert!(report.contains("port 7195 is not the default port of any listener"), "{report}");
     assert!(report.contains("default listener port 7190 is missing"), "{report}");
-    let report = found_with("Cargo.toml", "rust-version = \"1.95\"", "rust-version = \"1.96\"");
-    assert_eq!(report, "Dockerfile: the image does not build with Rust 1.96, as set in Cargo.toml\n");
+    let report = found_with("Cargo.toml", "rust-version = \"1.100\"", "rust-version = \"1.101\"");
+    assert_eq!(report, "Dockerfile: the image does not build with Rust 1.101, as set in Cargo.toml\n");
     let report = found_with("ops/helm/mortarmq/Chart.yaml", "appVersion: \"", "appVersion: \"9");
     assert!(report.starts_with("ops/helm/mortarmq/Chart.yaml: appVersion is 9"), "{report}");
 }

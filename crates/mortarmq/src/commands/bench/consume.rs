@@ -106,7 +106,7 @@ async fn one(mut consumer: Consumer, plan: Plan, left: Arc<AtomicU64>) -> Result
             begun = first(&mut open), if !open.is_empty() => {
                 all.acked.record(begun?, 1);
                 // Another consumer may have acked the last message, so saturate at 0.
-                let _ = left.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |left| left.checked_sub(1));
+                let _ = left.try_update(Ordering::Relaxed, Ordering::Relaxed, |left| left.checked_sub(1));
             }
             next = consumer.next() => {
                 let Some(delivery) = next else { break };

@@ -1,7 +1,6 @@
 //! A node reports the expiry of the certificate that it serves, and picks up a renewed one without a signal.
 
 use std::path::Path;
-use std::sync::Arc;
 use std::time::Duration;
 
 use rcgen::{CertificateParams, KeyPair};
@@ -54,7 +53,7 @@ impl Issued {
     #[track_caller]
     fn assert_served(&self, node: &Broker, reload_failed: u8, doctor_row: &str) {
         let ca = Certificate::from_pem(&std::fs::read(self.path("ca.pem")).unwrap()).unwrap();
-        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let provider = mortarmq_transport::provider();
         let tls = TlsConfig::builder().unversioned_rustls_crypto_provider(provider).root_certs([ca].into()).build();
         let (_, metrics) = node.get_with("/metrics", None, tls).expect("the certificate is served");
         for (name, value) in

@@ -3,7 +3,6 @@
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::process::Stdio;
-use std::sync::Arc;
 
 use base64::Engine as _;
 use ureq::tls::{Certificate, TlsConfig};
@@ -50,7 +49,7 @@ impl Begun {
     /// The status of a GET over HTTPS with a user name and password.
     fn status_for(&self, name: &str, password: &str, path: &str) -> u16 {
         let ca = Certificate::from_pem(&std::fs::read(self.ca()).expect("the CA file")).expect("a certificate");
-        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let provider = mortarmq_transport::provider();
         let tls = TlsConfig::builder().unversioned_rustls_crypto_provider(provider).root_certs([ca].into()).build();
         let basic = base64::engine::general_purpose::STANDARD.encode(format!("{name}:{password}"));
         self.broker.get_with(path, Some(&format!("Basic {basic}")), tls).expect("it responds").0

@@ -57,7 +57,6 @@ impl MemoryDisk {
 
     /// Returns every disk that a power loss may leave if there are at most `limit`, or else one disk per seed. The flag is true
     /// if the result is exhaustive.
-    #[must_use]
     pub fn power_losses(&self, limit: usize, seeds: Range<u64>) -> (bool, Box<dyn Iterator<Item = Self> + '_>) {
         match self.power_loss_outcomes(limit) {
             Some(outcomes) => (true, Box::new(outcomes)),

@@ -77,7 +77,7 @@ fn p4_cancel_leaves_a_child_that_runs_in_place_of_another_job() {
         assert_eq!([2, 3, 4].map(|offset| status(&parts, offset)["state_name"] == "canceled"), [false, false, true]);
 
         // A cancel of the child itself is what its caller has asked for.
-        parts.post("/jobs/0/3/cancel", "{}".to_owned()).expect(200);
+        parts.post("/jobs/0/3/cancel", "{}").expect(200);
     }
 }
 
