@@ -436,6 +436,7 @@ const SILENCE: Duration = Duration::from_millis(KEEPALIVE_TIMEOUT_MS);
 mod tests {
     use bytes::BytesMut;
     use mortarmq_transport::Stream;
+    use std::assert_matches;
     use tokio::net::{TcpListener, TcpStream};
     use tokio::time::{Duration, Instant};
 
@@ -449,7 +450,7 @@ mod tests {
             let Err(DialError::Tls { remedy, .. }) = introduced(read) else { panic!("{read:?}") };
             assert!(remedy.contains("--tls-ca"), "{remedy}");
         }
-        assert!(matches!(introduced(&[21]), Ok(None)), "it may still be a frame");
+        assert_matches!(introduced(&[21]), Ok(None), "it may still be a frame");
     }
 
     #[test]

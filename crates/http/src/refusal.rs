@@ -281,11 +281,12 @@ fn status_of_code(code: ErrorCode) -> StatusCode {
 mod tests {
     use super::{Outcome, cut, status};
     use mortarmq_calls::ErrorCode;
+    use std::assert_matches;
 
     #[test]
     fn temporary_failure_has_a_status_that_clients_retry() {
         for code in ErrorCode::ALL.iter().filter(|code| mortarmq_calls::Failure::new(**code, "").is_temporary()) {
-            assert!(matches!(status(*code, Outcome::Refused).as_u16(), 429 | 503), "{code}");
+            assert_matches!(status(*code, Outcome::Refused).as_u16(), 429 | 503, "{code}");
         }
     }
 
@@ -295,7 +296,7 @@ mod tests {
         // 409 and 410, which only say that a retry is pointless.
         for code in ErrorCode::ALL {
             let status = status(*code, Outcome::Unknown).as_u16();
-            assert!(matches!(status, 409 | 410 | 500), "{code}: {status}");
+            assert_matches!(status, 409 | 410 | 500, "{code}: {status}");
         }
     }
 

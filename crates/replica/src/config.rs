@@ -151,6 +151,7 @@ const MIB: u64 = 1024 * 1024;
 #[cfg(test)]
 mod tests {
     use super::{ConfigError, Epoch, ReplicaConfig};
+    use std::assert_matches;
 
     #[test]
     fn a_configuration_that_could_vote_wrongly_is_refused() {
@@ -166,6 +167,6 @@ mod tests {
         config.applied_epoch = Epoch::new(2);
         assert_eq!(config.validate(), Ok(()));
         config.limits.inflight_messages = 0;
-        assert!(matches!(config.validate(), Err(ConfigError::Limits { .. })));
+        assert_matches!(config.validate(), Err(ConfigError::Limits { .. }));
     }
 }

@@ -205,7 +205,7 @@ impl Membership {
     pub(crate) fn find_fault(&self) -> Option<u64> {
         let mut ids: Vec<u64> = self.ids().collect();
         ids.sort_unstable();
-        let twice = ids.windows(2).find(|pair| pair[0] == pair[1]).map(|pair| pair[0]);
+        let twice = ids.array_windows().find(|[this, next]| this == next).map(|[twice, _]| *twice);
         twice.or(ids.first().copied().filter(|id| *id == 0))
     }
 }

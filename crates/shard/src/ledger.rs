@@ -310,11 +310,7 @@ fn is_same(one: &str, other: &str) -> bool {
 /// The longest prefix of `text` that has at most `bytes` bytes and ends at a character boundary.
 #[must_use]
 pub fn longest_start(text: &str, bytes: usize) -> &str {
-    let mut end = text.len().min(bytes);
-    while !text.is_char_boundary(end) {
-        end -= 1;
-    }
-    &text[..end]
+    &text[..text.floor_char_boundary(bytes)]
 }
 
 /// The number of [`LedgerKind::Saved`].

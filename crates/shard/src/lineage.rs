@@ -74,7 +74,7 @@ impl Lineage {
     /// Whether a cluster created a topic after the state from which the next cluster was restored.
     #[must_use]
     pub fn has_undone_topic(&self, cluster_id: [u8; 16], topic: TopicIncarnation) -> bool {
-        self.0.windows(2).any(|pair| pair[0].cluster_id == cluster_id && pair[1].last_topic < topic)
+        self.0.array_windows().any(|[this, next]| this.cluster_id == cluster_id && next.last_topic < topic)
     }
 
     /// The id of the cluster that stored a message.

@@ -210,6 +210,7 @@ mod tests {
     use super::{NewRecord, RecordError, key_hash, open_record, write_record};
     use bytes::BytesMut;
     use mortarmq_types::{KeyHash, ProducerId, ProducerSeq};
+    use std::assert_matches;
 
     fn sample() -> BytesMut {
         let mut out = BytesMut::new();
@@ -240,7 +241,7 @@ mod tests {
             let mut bad = good.clone();
             bad[bit / 8] ^= 1 << (bit % 8);
             let error = open_record(&bad.freeze()).expect_err("a flipped bit must be found");
-            assert!(matches!(error, RecordError::Checksum { .. }), "bit {bit}: {error}");
+            assert_matches!(error, RecordError::Checksum { .. }, "bit {bit}: {error}");
         }
     }
 

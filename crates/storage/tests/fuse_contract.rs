@@ -1,5 +1,6 @@
 //! Tests that the journal's guarantees on the in-memory disk also hold through the kernel, on a FUSE mount that loses power.
 
+use std::assert_matches;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -70,7 +71,7 @@ fn append_until_fault(fs: &LossyFs, data_dir: &Path, seed: u64, loss: &mut Loss)
         _ => {
             fs.fail_next_sync(1);
             journal.append(&next).expect_err("its sync failed");
-            assert!(matches!(journal.append(&next), Err(JournalError::Poisoned)), "rule 2");
+            assert_matches!(journal.append(&next), Err(JournalError::Poisoned), "rule 2");
             drop(journal);
             let (_, found) = recover(data_dir, &format!("seed {seed}, started again"));
             assert!(found >= acknowledged, "seed {seed}: P1: {found} of {acknowledged} batches found");

@@ -502,7 +502,7 @@ mod tests {
             assert_eq!(ErrorCode::from_number(code.number()), Some(*code));
             assert_eq!(ErrorCode::from_name(code.name()), Some(*code));
         }
-        assert!(ErrorCode::ALL.windows(2).all(|pair| pair[0].number() < pair[1].number()));
+        assert!(ErrorCode::ALL.array_windows().all(|[this, next]| this.number() < next.number()));
         assert_eq!(ErrorCode::from_number(0), None);
         assert_eq!(ErrorCode::from_number(0xFFFE), None);
         assert_eq!(ErrorCode::from_name("quorum_lost"), Some(ErrorCode::QuorumLost));

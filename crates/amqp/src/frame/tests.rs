@@ -2,6 +2,7 @@ use amq_protocol::frame::{AMQPFrame, parse_frame};
 use amq_protocol::protocol::basic::AMQPMethod as Basic;
 use amq_protocol::protocol::{AMQPClass, basic, channel, connection, queue};
 use amq_protocol::types::ShortString;
+use std::assert_matches;
 
 use super::{Deliver, FRAME_MAX, FRAME_MIN, FrameError, Publish, Writer, parse_method, split};
 
@@ -73,7 +74,7 @@ fn delivery_fits_the_limits() {
     assert_eq!(method, AMQPFrame::Method(1, AMQPClass::Basic(Basic::Deliver(expected))));
 
     let (rest, header) = parse_frame(rest).unwrap();
-    assert!(matches!(header, AMQPFrame::Header(1, header) if header.body_size == 4089));
+    assert_matches!(header, AMQPFrame::Header(1, header) if header.body_size == 4089);
 
     let (rest, first) = parse_frame(rest).unwrap();
     assert_eq!(first, AMQPFrame::Body(1, vec![7; 4088]));

@@ -7,6 +7,7 @@ use mortarmq_types::Cause;
 use mortarmq_wire::{RecordBody, write_body};
 use proptest::prelude::*;
 use serde_json::json;
+use std::assert_matches;
 
 use super::properties::{Fields, Property};
 use super::table::{Table, Value, Writer};
@@ -142,7 +143,7 @@ fn bindings_share_the_text() {
 #[test]
 fn malformed_properties_are_refused() {
     for bytes in [b"\0\x01".as_slice(), b"\0\0x", b"\x20\0\0\0\0\x02\0?", b"\x20\0\0\0\0\x07\0A\0\0\0\x01t"] {
-        assert!(matches!(Properties::parse(bytes), Err(MessageError::Malformed(_))), "{bytes:?}");
+        assert_matches!(Properties::parse(bytes), Err(MessageError::Malformed(_)), "{bytes:?}");
     }
 }
 
@@ -161,7 +162,7 @@ fn nesting_is_limited() {
 fn invalid_expiration_is_refused() {
     for expiration in ["", "-1", "1.5", "soon", "315360000001"] {
         let bytes = properties(&[(Property::EXPIRATION, expiration.as_bytes())], &Writer::default());
-        assert!(matches!(publish(&bytes), Err(MessageError::Invalid(_))), "{expiration:?}");
+        assert_matches!(publish(&bytes), Err(MessageError::Invalid(_)), "{expiration:?}");
     }
 }
 
@@ -190,13 +191,13 @@ fn routing_keys_are_limited() {
 
     let mut headers = Writer::default();
     headers.name("CC").string("not an array");
-    assert!(matches!(publish(&properties(&[], &headers)), Err(MessageError::Invalid(_))));
+    assert_matches!(publish(&properties(&[], &headers)), Err(MessageError::Invalid(_)));
 }
 
 #[test]
 fn oversized_message_is_refused() {
     let body = vec![0; mortarmq_wire::frame::MAX_VALUE_LEN];
-    assert!(matches!(store(Publish { body: &body, ..message(b"\0\0").unwrap() }), Err(MessageError::Invalid(_))));
+    assert_matches!(store(Publish { body: &body, ..message(b"\0\0").unwrap() }), Err(MessageError::Invalid(_)));
 }
 
 #[test]

@@ -1,5 +1,6 @@
 //! Tests of topic requests and connection setup: retries, refusals, server lists, rejected tokens and giving up.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use mortarmq_client::{
@@ -101,10 +102,10 @@ async fn giving_up_answers_everything_and_says_what_may_have_happened() {
     let mut consumer = client.consumer("orders", "billing", ConsumerOptions::default()).await.unwrap();
     fake.stop();
     let error = soon("an answer", producer.publish(Message::of(b"a"))).await.unwrap_err();
-    assert!(matches!(error.error, ClientError::GaveUp { .. }), "{error}");
+    assert_matches!(error.error, ClientError::GaveUp { .. }, "{error}");
     let error = soon("an answer", consumer.next()).await.unwrap().unwrap_err();
-    assert!(matches!(error, ClientError::GaveUp { .. }), "{error}");
+    assert_matches!(error, ClientError::GaveUp { .. }, "{error}");
     assert!(soon("the end", consumer.next()).await.is_none());
     let error = client.metadata(&[]).await.unwrap_err();
-    assert!(matches!(error, ClientError::GaveUp { outcome: Outcome::Refused, .. }), "{error}");
+    assert_matches!(error, ClientError::GaveUp { outcome: Outcome::Refused, .. }, "{error}");
 }

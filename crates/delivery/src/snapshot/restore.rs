@@ -161,7 +161,7 @@ impl GroupPartition {
     fn check_settled(&self) -> Result<(), SnapshotError> {
         let mut live: Vec<DeliveryId> = self.leases().map(|(_, lease)| lease.delivery_id).collect();
         live.sort_unstable();
-        let twice = live.windows(2).find(|pair| pair[0] == pair[1]).map(|pair| pair[0]);
+        let twice = live.array_windows().find(|[this, next]| this == next).map(|[twice, _]| *twice);
         if let Some(wrong) = twice.or_else(|| live.iter().copied().find(|id| self.runs.holds(*id))) {
             return Err(SnapshotError::Field { field: "delivery_id", found: wrong.get() });
         }

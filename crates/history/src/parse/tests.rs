@@ -3,6 +3,7 @@
 use super::{Dialect, Unreadable, parse_line};
 use crate::record::Record;
 use crate::words::{Cause, NackTo, OperateAction, OperateKind, Order, Outcome};
+use std::assert_matches;
 
 fn parse(line: &str) -> Result<Record<'_>, Unreadable> {
     parse_line(line.as_bytes(), &mut Dialect::default())
@@ -59,7 +60,7 @@ fn a_pull_that_brought_nothing_is_no_delivery() {
         r#"{"op":"deliver","client":"c","path":"p","call":1}"#,
         r#"{"op":"deliver","client":3,"path":"p","call":1,"ret":2,"status":204}"#,
     ] {
-        assert!(matches!(parse(line), Ok(Record::Pull(_))), "{line}");
+        assert_matches!(parse(line), Ok(Record::Pull(_)), "{line}");
     }
 }
 

@@ -1,5 +1,6 @@
 //! Goal: the reader returns every complete record of every file, and reports the location and reason for everything else.
 
+use std::assert_matches;
 use std::io::{self, Read, Write};
 use std::path::Path;
 
@@ -109,7 +110,7 @@ fn a_damaged_packed_file_is_said_once_with_its_place() {
     assert!(reader.next_line().unwrap().unwrap().content.is_ok());
     let line = reader.next_line().unwrap().unwrap();
     assert_eq!(line.at.line, 2);
-    assert!(matches!(line.content, Err(Unreadable::Damaged { .. })), "{line:?}");
+    assert_matches!(line.content, Err(Unreadable::Damaged { .. }), "{line:?}");
     assert!(reader.next_line().unwrap().is_none());
     assert_eq!(reader.counts().damaged, 1);
 }

@@ -1,5 +1,6 @@
 //! Tests of ordinary file system behaviour, without power loss.
 
+use std::assert_matches;
 use std::collections::BTreeSet;
 use std::fs::{File, OpenOptions};
 use std::io::{Read, Seek, Write};
@@ -162,7 +163,7 @@ fn locks_are_kept_by_the_kernel() {
     let Some(mounted) = mounted() else { return };
     let (first, second) = (create(&mounted.path("lock")), File::open(mounted.path("lock")).expect("opened"));
     first.try_lock().expect("free");
-    assert!(matches!(second.try_lock(), Err(std::fs::TryLockError::WouldBlock)));
+    assert_matches!(second.try_lock(), Err(std::fs::TryLockError::WouldBlock));
     drop(first);
     second.try_lock().expect("free again");
 }

@@ -237,6 +237,7 @@ impl<W: Write> Rows<W> {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
     use std::io::Write;
 
     use bytes::Bytes;
@@ -325,6 +326,6 @@ mod tests {
             }
         }
         let failure = Rows::new(Closed, &["n"], Form::Json).push(vec![Cell::Absent]);
-        assert!(matches!(failure, Err(Failure::PipeClosed)));
+        assert_matches!(failure, Err(Failure::PipeClosed));
     }
 }

@@ -198,6 +198,7 @@ const CHECK_PERIOD: Duration = Duration::from_millis(250);
 #[cfg(test)]
 mod tests {
     use super::{CHECK_PERIOD, CheckTimer, Deadlines, Timeouts, Verdict};
+    use std::assert_matches;
     use std::time::{Duration, Instant};
 
     /// Deadlines of a connection that has completed CONNECT, and a function that returns later instants.
@@ -237,7 +238,7 @@ mod tests {
         let (mut deadlines, at) = connected();
         deadlines.handle_read(at(10), true, false);
         assert_eq!(deadlines.verdict(at(54)), Verdict::KeepOpen);
-        assert!(matches!(deadlines.verdict(at(55)), Verdict::Close(_)));
+        assert_matches!(deadlines.verdict(at(55)), Verdict::Close(_));
     }
 
     #[test]
@@ -245,14 +246,14 @@ mod tests {
         let (mut deadlines, at) = connected();
         deadlines.handle_read(at(0), true, true);
         assert_eq!(deadlines.verdict(at(9)), Verdict::KeepOpen);
-        assert!(matches!(deadlines.verdict(at(10)), Verdict::Close(_)));
+        assert_matches!(deadlines.verdict(at(10)), Verdict::Close(_));
         let (mut slow, at) = connected();
         for second in (0..120).step_by(5) {
             slow.handle_read(at(second), false, true);
             assert_eq!(slow.verdict(at(second)), Verdict::KeepOpen);
         }
         slow.handle_read(at(119), false, true);
-        assert!(matches!(slow.verdict(at(120)), Verdict::Close(_)));
+        assert_matches!(slow.verdict(at(120)), Verdict::Close(_));
         slow.handle_read(at(120), true, true);
         assert_eq!(slow.verdict(at(120)), Verdict::KeepOpen, "the frame was completed and another begun");
     }
@@ -277,7 +278,7 @@ mod tests {
             deadlines.handle_not_reading(at(second));
         }
         assert_eq!(deadlines.verdict(at(69)), Verdict::KeepOpen);
-        assert!(matches!(deadlines.verdict(at(70)), Verdict::Close(_)), "10 s after reading went on");
+        assert_matches!(deadlines.verdict(at(70)), Verdict::Close(_), "10 s after reading went on");
     }
 
     #[test]
@@ -287,7 +288,7 @@ mod tests {
         deadlines.handle_stalled(at(40));
         deadlines.handle_not_reading(at(45));
         assert_eq!(deadlines.verdict(at(45)), Verdict::KeepOpen);
-        assert!(matches!(deadlines.verdict(at(46)), Verdict::Close(_)));
+        assert_matches!(deadlines.verdict(at(46)), Verdict::Close(_));
         deadlines.handle_written();
         assert_eq!(deadlines.verdict(at(46)), Verdict::KeepOpen);
     }

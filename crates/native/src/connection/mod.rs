@@ -400,6 +400,7 @@ async fn sleep_until(moment: Option<tokio::time::Instant>) {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
     use std::time::Duration;
 
     use mortarmq_calls::{Request, StreamEnd, StreamInput, ToConnection, Unsent};
@@ -431,7 +432,7 @@ mod tests {
         connection.deadlines.handle_connect();
         connection.deadlines.handle_stalled(begun);
         connection.deadlines.handle_read(at(40), true, false);
-        assert!(matches!(connection.deadlines.verdict(at(50)), Verdict::Close(_)), "it takes nothing");
+        assert_matches!(connection.deadlines.verdict(at(50)), Verdict::Close(_), "it takes nothing");
         connection.write().expect("nothing is written");
         assert!(connection.outbox.is_empty(), "too late for it");
         assert_eq!(connection.deadlines.verdict(at(50)), Verdict::KeepOpen, "nothing waits for the peer");
@@ -449,7 +450,7 @@ mod tests {
         connection.end_requests();
         let inputs = std::mem::take(&mut *node.inputs.lock().unwrap());
         let [StreamInput::Requests(requests), rest @ ..] = &inputs[..] else { panic!("the refusal comes first") };
-        assert!(matches!(&requests[..], [Request::Refused(failure)] if failure.code == ErrorCode::AuthFailed));
+        assert_matches!(&requests[..], [Request::Refused(failure)] if failure.code == ErrorCode::AuthFailed);
         assert!(!rest.is_empty() && rest.iter().all(|input| matches!(input, StreamInput::NoMoreRequests)));
     }
 
@@ -465,7 +466,7 @@ mod tests {
         node.sender.send(ShardId::ZERO, ToConnection::Broken(Box::new(end))).unwrap();
 
         tokio::time::timeout(Duration::ZERO, wait_for_pipeline(&mut session, None)).await.unwrap_err();
-        assert!(matches!(node.inputs.lock().unwrap()[..], [_, StreamInput::Open, StreamInput::Requests(_)]));
+        assert_matches!(node.inputs.lock().unwrap()[..], [_, StreamInput::Open, StreamInput::Requests(_)]);
         assert!(node.sender.queued_bytes() > 0, "the deliveries still count");
 
         assert_eq!(std::iter::from_fn(|| session.pipeline.try_event()).count(), 1);

@@ -1,6 +1,7 @@
 //! Tests of the WebSocket handshake and decoder, with the input split into pieces of every size.
 
 use bytes::BytesMut;
+use std::assert_matches;
 use tungstenite::protocol::frame::FrameHeader;
 use tungstenite::protocol::frame::coding::{Control, Data, OpCode};
 
@@ -138,7 +139,7 @@ fn only_a_request_to_become_a_web_socket_is_accepted() {
         // RFC 6455, 1.3.
         assert!(text.starts_with("HTTP/1.1 101") && text.contains("s3pPLMBiTxaQ9kYGzzhZRbK+xOo="), "{text}");
         for end in 0..head {
-            assert!(matches!(respond(&begun[..end], &origins), HandshakeResult::Incomplete), "cut at {end}");
+            assert_matches!(respond(&begun[..end], &origins), HandshakeResult::Incomplete, "cut at {end}");
         }
     }
     // Any path is accepted. Offered subprotocols and extensions are not negotiated.

@@ -393,6 +393,7 @@ const REPORT_BYTES: u64 = 256 << 10;
 #[cfg(test)]
 mod tests {
     use mortarmq_types::{Epoch, NodeId, Position};
+    use std::assert_matches;
 
     use super::*;
     use crate::api::config::NodeConfig;
@@ -415,6 +416,6 @@ mod tests {
 
         let pong = Reply { position: view.position, result: Ok(Response::Pong) };
         router.handle_output(&view, connection, StreamOutput::Replies(vec![pong]));
-        assert!(matches!(router.effects.make_contiguous(), [Effect::Output(Output::StreamBroken { .. })]));
+        assert_matches!(router.effects.make_contiguous(), [Effect::Output(Output::StreamBroken { .. })]);
     }
 }

@@ -244,6 +244,7 @@ mod tests {
     };
     use mortarmq_storage::{Disk, Identity, MemoryDisk};
     use mortarmq_types::NodeId;
+    use std::assert_matches;
     use std::path::Path;
 
     const DATA_DIR: &str = "/data";
@@ -272,7 +273,7 @@ mod tests {
         let of_three = Identity { peers: [0, 1, 2].map(NodeId::new).to_vec(), ..claimed(&disk, 3).expect("its own") };
         let (disk, of_three) = (MemoryDisk::new(), Identity { node_id: NodeId::new(1), ..of_three });
         of_three.write(&disk, Path::new(DATA_DIR)).expect("an empty folder");
-        assert!(matches!(claimed(&disk, 1), Err(ForeignData::OtherOwner { .. })), "a member of a cluster of three");
+        assert_matches!(claimed(&disk, 1), Err(ForeignData::OtherOwner { .. }), "a member of a cluster of three");
     }
 
     #[test]
@@ -311,10 +312,10 @@ mod tests {
             persist_readmission_request(&disk, dir, NodeId::new(1), &peers, ([5; 16], 99)).expect("an empty folder");
         assert_eq!(found().expect("it asks"), Some(asks));
         let again = persist_readmission_request(&disk, dir, NodeId::new(1), &peers, ([5; 16], 100));
-        assert!(matches!(again, Err(ForeignData::Identity(_))), "another process of this folder");
+        assert_matches!(again, Err(ForeignData::Identity(_)), "another process of this folder");
         disk.create_dir_all(&dir.join("topics")).expect("no crash");
         disk.create_new(&dir.join("topics/something")).expect("no crash");
-        assert!(matches!(found(), Err(ForeignData::Missing { .. })));
+        assert_matches!(found(), Err(ForeignData::Missing { .. }));
         assert_eq!((next_incarnation(1, 0), next_incarnation(1, 1 << 24 | 5)), (Some(2), Some(7)));
         assert_eq!((next_incarnation(u32::MAX, 0), next_incarnation(u32::MAX - 1, 7)), (None, None));
     }
@@ -326,7 +327,7 @@ mod tests {
             let dir = Path::new(DATA_DIR).join(dir);
             disk.create_dir_all(&dir).expect("an empty disk");
             disk.create_new(&dir.join("something")).expect("an empty disk");
-            assert!(matches!(claimed(&disk, 0), Err(ForeignData::Missing { .. })), "{}", dir.display());
+            assert_matches!(claimed(&disk, 0), Err(ForeignData::Missing { .. }), "{}", dir.display());
             assert_eq!(disk.list(Path::new(DATA_DIR)).expect("it is there").len(), 1, "nothing was written");
         }
     }

@@ -47,6 +47,7 @@ const NODES: SealedFile = SealedFile { name: NODES_FILE, magic: *b"MMQT" };
 #[cfg(test)]
 mod tests {
     use mortarmq_storage::MemoryDisk;
+    use std::assert_matches;
 
     use super::*;
 
@@ -63,7 +64,7 @@ mod tests {
         for offset in 0..body.len() as u64 + 4 {
             let damaged = disk.after_process_kill();
             damaged.flip_bit(&path, offset, 0).unwrap();
-            assert!(matches!(read_nodes(&damaged, dir, [7; 16]), Err(SealedFileError::Damaged { .. })), "{offset}");
+            assert_matches!(read_nodes(&damaged, dir, [7; 16]), Err(SealedFileError::Damaged { .. }), "{offset}");
         }
     }
 }

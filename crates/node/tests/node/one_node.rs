@@ -5,6 +5,7 @@ use mortarmq_shard::{SettleCode, SettleKind};
 use mortarmq_storage::{Disk, MemoryDisk};
 use mortarmq_types::{Cause, ConnectionId, Partition, Seq};
 use mortarmq_wire::ErrorCode;
+use std::assert_matches;
 
 use crate::support::{CONNECTION, Rig, RigOptions, number_of, publish, settle, settle_named, subscribe};
 
@@ -22,7 +23,7 @@ fn one_publish_that_finds_a_waiting_consumer_costs_one_fsync() {
     rig.request(CONNECTION, vec![subscribe(topic, "billing", 1, 70, 10)]).expect("no crash");
     let before = rig.disk.syncs();
     let replies = rig.request(CONNECTION, vec![publish(topic, 9, 1..2, b"")]).expect("no crash");
-    assert!(matches!(replies[0].result, Ok(Response::Published(_))), "{replies:?}");
+    assert_matches!(replies[0].result, Ok(Response::Published(_)), "{replies:?}");
     let delivered = rig.take_deliveries();
     assert_eq!((delivered.len(), number_of(&delivered[0])), (1, 1));
     assert_eq!(rig.disk.syncs() - before, 1, "publish and deliver share one fsync");
@@ -59,8 +60,8 @@ fn responses_keep_request_order() {
     let replies = rig.request(CONNECTION, requests).expect("no crash");
     let codes: Vec<_> = replies.iter().map(|reply| reply.result.as_ref().err().map(|failure| failure.code)).collect();
     assert_eq!(codes, [None, None, None, None, Some(ErrorCode::UnknownMember), Some(ErrorCode::SeqGap)]);
-    assert!(matches!(replies[2].result, Ok(Response::Metadata(_))));
-    assert!(matches!(replies[3].result, Ok(Response::Pong)));
+    assert_matches!(replies[2].result, Ok(Response::Metadata(_)));
+    assert_matches!(replies[3].result, Ok(Response::Pong));
     let indexes: Vec<u64> = replies[..2].iter().map(|reply| reply.position.commit_index.get()).collect();
     assert_eq!(indexes[1], indexes[0] + 1, "each publish has a commit index of its own");
 }
@@ -109,14 +110,14 @@ fn pull_returns_messages_or_times_out() {
     assert!(rig.take_deliveries().is_empty(), "a window of 0 is pushed nothing");
     rig.request(CONNECTION, vec![pull(2, 0)]).expect("no crash");
     assert_eq!(rig.take_deliveries().len(), 2);
-    assert!(matches!(rig.pulls.pop(), Some((_, 1, Ok(2)))));
+    assert_matches!(rig.pulls.pop(), Some((_, 1, Ok(2))));
     rig.request(CONNECTION, vec![pull(9, 1000)]).expect("no crash");
-    assert!(matches!(rig.pulls.pop(), Some((_, 1, Ok(1)))), "what is there ends the wait");
+    assert_matches!(rig.pulls.pop(), Some((_, 1, Ok(1))), "what is there ends the wait");
     rig.request(CONNECTION, vec![pull(9, 1000), pull(9, 1000)]).expect("no crash");
     let Some((_, 1, Err(refused))) = rig.pulls.pop() else { panic!("a second pull is refused") };
     assert_eq!(refused.code, ErrorCode::MaxWaitingPulls);
     rig.advance(1500).expect("no crash");
-    assert!(matches!(rig.pulls.pop(), Some((_, 1, Ok(0)))), "nothing came in time");
+    assert_matches!(rig.pulls.pop(), Some((_, 1, Ok(0))), "nothing came in time");
     rig.take_deliveries();
     rig.request(CONNECTION, vec![pull(9, 60_000)]).expect("no crash");
     rig.request(CONNECTION, vec![publish(topic, 9, 4..5, b"")]).expect("no crash");
@@ -144,7 +145,7 @@ fn p5_each_command_that_serves_a_pull_has_a_number_of_its_own() {
         pulls.push(pulled.pull_id);
     }
     assert_eq!(got, [1, 2, 3]);
-    assert!(matches!(rig.pulls.pop(), Some((_, 1, Ok(3)))));
+    assert_matches!(rig.pulls.pop(), Some((_, 1, Ok(3))));
     assert!(pulls.is_sorted_by(|earlier, later| earlier < later), "{pulls:?}");
 }
 
@@ -281,7 +282,7 @@ fn p6_restart_keeps_acks_leases_and_balance() {
     // A handle from before the restart can settle on any connection.
     let settle = settle_named(1, Partition::ZERO, held[1].seq, held[1].delivery_id, SettleKind::Ack);
     let replies = rig.request(CONNECTION, vec![settle]).expect("no crash");
-    assert!(matches!(&replies[0].result, Ok(Response::Settled(codes)) if codes == &[SettleCode::Done]));
+    assert_matches!(&replies[0].result, Ok(Response::Settled(codes)) if codes == &[SettleCode::Done]);
     for _ in 0..6 {
         rig.advance(3000).expect("no crash");
         rig.request(CONNECTION, vec![Request::Heartbeat { subscription: 1, leave: false }]).expect("no crash");

@@ -12,6 +12,7 @@ use mortarmq_types::{
     Attempt, Cause, CommitIndex, DeliveryId, MemberId, MonotonicTime, Partition, Position, ProducerId, ProducerSeq,
     Seq, ShardId, TopicIncarnation, WallTime,
 };
+use std::assert_matches;
 
 const HEARTBEAT: Request = Request::Heartbeat { subscription: 1, leave: false };
 const SETTLE: Request = Request::Settle { subscription: 1, items: Vec::new() };
@@ -146,7 +147,7 @@ fn p2_only_sent_writes_become_unknown() {
     pipeline.submit(vec![HEARTBEAT, SETTLE, SETTLE]);
 
     break_after(&mut pipeline, 3);
-    assert!(matches!(sent(&mut pipeline)[..], [Request::Resume(_)]));
+    assert_matches!(sent(&mut pipeline)[..], [Request::Resume(_)]);
 
     reply(&mut pipeline, Ok(Response::Heartbeat));
     let again = sent(&mut pipeline);
@@ -179,7 +180,7 @@ fn resume_has_confirmed_credit() {
     assert_eq!((resume.credit_messages, resume.credit_bytes, resume.credit_epoch), (5, u32::MAX, 1));
 
     reply(&mut pipeline, Ok(Response::Heartbeat));
-    assert!(matches!(sent(&mut pipeline)[..], [Request::Credit { add: true, .. }]));
+    assert_matches!(sent(&mut pipeline)[..], [Request::Credit { add: true, .. }]);
 }
 
 #[test]
@@ -189,7 +190,7 @@ fn lost_revocation_ack_is_repeated() {
 
     break_after(&mut pipeline, 1);
     reply(&mut pipeline, Ok(Response::Heartbeat));
-    assert!(matches!(sent(&mut pipeline)[..], [Request::Resume(_), Request::ConfirmNotice { .. }]));
+    assert_matches!(sent(&mut pipeline)[..], [Request::Resume(_), Request::ConfirmNotice { .. }]);
 }
 
 #[test]
@@ -275,6 +276,6 @@ fn unconfirmed_leave_is_resumed() {
         }
 
         break_after(&mut pipeline, 1);
-        assert!(matches!(sent(&mut pipeline)[..], [Request::Resume(_)]));
+        assert_matches!(sent(&mut pipeline)[..], [Request::Resume(_)]);
     }
 }

@@ -5,6 +5,7 @@ use mortarmq_shard::{SettleItem, SettleKind};
 use mortarmq_storage::MemoryDisk;
 use mortarmq_types::{ConnectionId, DeliveryId, Partition, Seq};
 use mortarmq_wire::ErrorCode;
+use std::assert_matches;
 
 use crate::support::{CONNECTION, Rig, RigOptions, number_of, publish, settle, subscribe};
 
@@ -21,8 +22,8 @@ fn a_topic_that_is_deleted_in_the_batch_of_a_subscribe_ends_the_subscription() {
     let topic = rig.declare("orders", 1).expect("no crash");
     let delete = Request::Delete { name: "orders".to_owned() };
     let replies = rig.request(CONNECTION, vec![subscribe(topic, "billing", 1, 70, 10), delete]).expect("no crash");
-    assert!(matches!(replies[0].result, Ok(Response::Subscribed { .. })), "{replies:?}");
-    assert!(matches!(replies[1].result, Ok(Response::Deleted { existed: true })), "{replies:?}");
+    assert_matches!(replies[0].result, Ok(Response::Subscribed { .. }), "{replies:?}");
+    assert_matches!(replies[1].result, Ok(Response::Deleted { existed: true }), "{replies:?}");
     let replies =
         rig.request(CONNECTION, vec![Request::Heartbeat { subscription: 1, leave: false }]).expect("no crash");
     assert_eq!(replies[0].result.as_ref().expect_err("it has ended").code, ErrorCode::UnknownMember);

@@ -1,6 +1,7 @@
 //! Tests of recovery from journal batches and checkpoints, including rejection of inconsistent ones.
 use bytes::Bytes;
 use mortarmq_types::Epoch;
+use std::assert_matches;
 
 use super::{Recovery, RecoveryError};
 use crate::config::ReplicaConfig;
@@ -100,13 +101,13 @@ fn a_journal_may_begin_with_a_suffix_that_was_replaced_from_below_the_checkpoint
     // An entry that is never overwritten must be consistent with the checkpoint.
     let mut stale = recovery(208, 6);
     stale.handle_batch(hard(6, 200), vec![entry(209, 5)]).unwrap();
-    assert!(matches!(stale.finish(), Err(RecoveryError::Term { log_index: 209, term: 5 })));
+    assert_matches!(stale.finish(), Err(RecoveryError::Term { log_index: 209, term: 5 }));
     let mut gap = recovery(208, 6);
     gap.handle_batch(hard(6, 200), vec![entry(210, 6)]).unwrap();
-    assert!(matches!(gap.finish(), Err(RecoveryError::Gap { expected: 209, found: 210 })));
+    assert_matches!(gap.finish(), Err(RecoveryError::Gap { expected: 209, found: 210 }));
     let mut gap = recovery(208, 6);
     let committed = gap.handle_batch(hard(6, 210), vec![entry(210, 6)]);
-    assert!(matches!(committed, Err(RecoveryError::Gap { expected: 209, found: 210 })));
+    assert_matches!(committed, Err(RecoveryError::Gap { expected: 209, found: 210 }));
 }
 
 #[test]
@@ -116,7 +117,7 @@ fn an_empty_journal_behind_a_checkpoint_needs_only_its_hard_state() {
     let replica = with_head.finish().unwrap();
     assert_eq!((replica.epoch(), replica.last_log_index(), replica.applied_epoch().get()), (Epoch::new(4), 6, 2));
     // Without a hard state, the node could vote twice in one term.
-    assert!(matches!(recovery(6, 2).finish(), Err(RecoveryError::HardStateMissing { .. })));
+    assert_matches!(recovery(6, 2).finish(), Err(RecoveryError::HardStateMissing { .. }));
 }
 
 #[test]
@@ -127,13 +128,13 @@ fn p11_a_journal_that_no_replica_wrote_is_refused() {
     };
     let two: &[Entry] = &[entry(1, 1), entry(2, 2)];
     for impossible in [0, u64::MAX] {
-        assert!(matches!(fed(&[(hard(1, 0), &[entry(impossible, 1)])]), Some(RecoveryError::Gap { .. })));
+        assert_matches!(fed(&[(hard(1, 0), &[entry(impossible, 1)])]), Some(RecoveryError::Gap { .. }));
     }
     assert!(matches!(
         fed(&[(hard(1, 0), &[entry(1, 1), entry(3, 1)])]),
         Some(RecoveryError::Gap { expected: 2, found: 3 })
     ));
-    assert!(matches!(fed(&[(hard(1, 0), two)]), Some(RecoveryError::Term { log_index: 2, term: 2 })));
+    assert_matches!(fed(&[(hard(1, 0), two)]), Some(RecoveryError::Term { log_index: 2, term: 2 }));
     assert!(matches!(
         fed(&[(hard(2, 0), two), (hard(2, 0), &[entry(3, 1)])]),
         Some(RecoveryError::Term { log_index: 3, term: 1 })
@@ -142,12 +143,12 @@ fn p11_a_journal_that_no_replica_wrote_is_refused() {
         fed(&[(hard(2, 2), two), (hard(3, 2), &[entry(2, 3)])]),
         Some(RecoveryError::OverwritesCommitted { log_index: 2 })
     ));
-    assert!(matches!(fed(&[(hard(2, 3), two)]), Some(RecoveryError::CommitAhead { commit: 3, last: 2 })));
+    assert_matches!(fed(&[(hard(2, 3), two)]), Some(RecoveryError::CommitAhead { commit: 3, last: 2 }));
     for after in [hard(1, 2), hard(2, 1), HardState { vote: 3, ..hard(2, 2) }] {
-        assert!(matches!(fed(&[(hard(2, 2), two), (after, &[])]), Some(RecoveryError::HardStateWentBack { .. })));
+        assert_matches!(fed(&[(hard(2, 2), two), (after, &[])]), Some(RecoveryError::HardStateWentBack { .. }));
     }
     let change = Entry { kind: EntryKind::ConfChange, ..entry(1, 1) };
-    assert!(matches!(fed(&[(hard(1, 0), &[change])]), Some(RecoveryError::MembershipChange { log_index: 1 })));
+    assert_matches!(fed(&[(hard(1, 0), &[change])]), Some(RecoveryError::MembershipChange { log_index: 1 }));
 }
 
 #[test]
@@ -155,7 +156,7 @@ fn p11_a_checkpoint_of_another_history_is_refused() {
     let batch = || vec![entry(1, 1), entry(2, 1), entry(3, 1)];
     let mut other = recovery(2, 5);
     other.handle_batch(hard(5, 0), batch()).unwrap();
-    assert!(matches!(other.finish(), Err(RecoveryError::NotTheCheckpoint { applied: 2, .. })));
+    assert_matches!(other.finish(), Err(RecoveryError::NotTheCheckpoint { applied: 2, .. }));
     // This also holds for a single voter, which drops the entry as soon as it is emitted.
     let config = ReplicaConfig { applied: 2, applied_epoch: Epoch::new(5), ..ReplicaConfig::new(1, vec![1]) };
     let mut single = Recovery::begin(config).unwrap();
@@ -165,10 +166,10 @@ fn p11_a_checkpoint_of_another_history_is_refused() {
     ));
     let mut short = recovery(4, 1);
     short.handle_batch(hard(1, 0), batch()).unwrap();
-    assert!(matches!(short.finish(), Err(RecoveryError::EndsBeforeCheckpoint { applied: 4, last: 3 })));
+    assert_matches!(short.finish(), Err(RecoveryError::EndsBeforeCheckpoint { applied: 4, last: 3 }));
     let mut behind = recovery(1, 1);
     behind.handle_batch(hard(1, 0), vec![entry(3, 1)]).unwrap();
-    assert!(matches!(behind.finish(), Err(RecoveryError::Gap { expected: 2, found: 3 })));
+    assert_matches!(behind.finish(), Err(RecoveryError::Gap { expected: 2, found: 3 }));
 }
 
 fn snapshot(log_index: u64, term: u64) -> Entry {
@@ -202,14 +203,14 @@ fn an_install_that_was_cut_before_the_journal_knew_keeps_term_and_vote() {
 #[test]
 fn a_journal_that_does_not_fit_an_install_is_refused() {
     let refused = recovery(10, 3).handle_batch(hard(3, 11), vec![snapshot(11, 3)]);
-    assert!(matches!(refused, Err(RecoveryError::Gap { .. })), "its checkpoint is gone: {refused:?}");
+    assert_matches!(refused, Err(RecoveryError::Gap { .. }), "its checkpoint is gone: {refused:?}");
     let mut behind = recovery(10, 3);
     behind.handle_batch(hard(3, 5), (1..=5).map(|index| entry(index, 3)).collect()).unwrap();
     let refused = behind.handle_batch(hard(3, 5), vec![snapshot(4, 3)]);
-    assert!(matches!(refused, Err(RecoveryError::OverwritesCommitted { log_index: 4 })), "{refused:?}");
+    assert_matches!(refused, Err(RecoveryError::OverwritesCommitted { log_index: 4 }));
     let mut older = recovery(10, 3);
     older.handle_batch(hard(2, 0), vec![entry(1, 2)]).unwrap();
-    assert!(matches!(older.begin_at_checkpoint(), Err(RecoveryError::HardStateMissing { term: 2, .. })));
+    assert_matches!(older.begin_at_checkpoint(), Err(RecoveryError::HardStateMissing { term: 2, .. }));
     let mut other = recovery(10, 3);
     other.handle_batch(hard(3, 10), vec![snapshot(10, 2)]).unwrap_err();
 }

@@ -1,5 +1,6 @@
 //! Tests of configuration loading: defaults, precedence, file formats and validation errors.
 
+use std::assert_matches;
 use std::path::PathBuf;
 
 use mortarmq_shard::DefaultKey;
@@ -71,10 +72,10 @@ fn invalid_file_is_rejected() {
     for (name, text) in [("node.yaml", "a: 1"), ("node.json", "{"), ("node.toml", "= 1"), ("node.json", "[]")] {
         let (_dir, path) = file(name, text);
         let error = Config::load(Some(&path), [], []).expect_err(name);
-        assert!(matches!(error, ConfigError::Syntax { .. }), "{name}: {error}");
+        assert_matches!(error, ConfigError::Syntax { .. }, "{name}: {error}");
         assert!(error.to_string().contains(name), "{error}");
     }
-    assert!(matches!(Config::load(Some(&PathBuf::from("/no/such.json")), [], []), Err(ConfigError::Read { .. })));
+    assert_matches!(Config::load(Some(&PathBuf::from("/no/such.json")), [], []), Err(ConfigError::Read { .. }));
 }
 
 #[test]
@@ -95,7 +96,7 @@ fn unsupported_key_is_rejected() {
 #[test]
 fn the_root_password_enables_security_and_only_then_may_the_http_listener_be_public() {
     let public = || pairs(&[("listen-http", "0.0.0.0:7191")]);
-    assert!(matches!(Config::load(None, [], public()), Err(ConfigError::NotLoopback { key: "listen_http", .. })));
+    assert_matches!(Config::load(None, [], public()), Err(ConfigError::NotLoopback { key: "listen_http", .. }));
     for name in ["MORTARMQ_ADMIN_PASSWORD", "NARAD_ADMIN_PASSWORD"] {
         let (config, origins) = Config::load(None, pairs(&[(name, "horse")]), public()).expect(name);
         assert_eq!(config.users.iter().map(|user| &*user.name).collect::<Vec<_>>(), ["admin"]);
@@ -121,7 +122,7 @@ fn a_cluster_is_read_from_a_file_and_its_secret_is_never_shown() {
 fn an_address_that_others_can_reach_is_refused_without_credentials() {
     for address in ["0.0.0.0:7188", "192.168.1.1:7188", "[::]:7188"] {
         let error = with_flags(&[("listen-client", address)]).expect_err(address);
-        assert!(matches!(error, ConfigError::NotLoopback { key: "listen_client", .. }), "{error}");
+        assert_matches!(error, ConfigError::NotLoopback { key: "listen_client", .. }, "{error}");
         assert!(error.to_string().contains("7188 without credentials"), "{error}");
     }
     for address in ["127.0.0.1:0", "127.8.8.8:1", "[::1]:7188", "localhost:7188", "[::ffff:127.0.0.1]:7188"] {

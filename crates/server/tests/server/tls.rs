@@ -1,5 +1,6 @@
 //! TLS on the client and admin listeners: accepted traffic, rejected peers, and the errors that they receive.
 
+use std::assert_matches;
 use std::io::{ErrorKind, Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::path::Path;
@@ -201,7 +202,7 @@ fn tls_errors_identify_faulty_side() {
     block_on(async {
         let refused = TlsClient::connect(ClientOptions { tls: other.options().tls, ..node.options() }).await;
         let error = refused.expect_err("another CA");
-        assert!(matches!(error, ClientError::Tls { .. }), "{error}");
+        assert_matches!(error, ClientError::Tls { .. }, "{error}");
         assert!(
             error.to_string().contains("not issued by a trusted CA") && error.to_string().contains("--tls-ca"),
             "{error}"
@@ -211,7 +212,7 @@ fn tls_errors_identify_faulty_side() {
 
         let servers = vec![plain.addresses().client.to_string()];
         let error = TlsClient::connect(ClientOptions { servers, ..node.options() }).await.expect_err("TLS on one side");
-        assert!(matches!(error, ClientError::Tls { .. }), "{error}");
+        assert_matches!(error, ClientError::Tls { .. }, "{error}");
         assert!(error.to_string().contains("does not use TLS"), "{error}");
 
         let missing = Some(TlsOptions { roots: Roots::File("/no/such.pem".into()) });
@@ -226,7 +227,7 @@ fn invalid_files_prevent_startup() {
     let config = tls_config(dir.path());
     std::fs::write(dir.path().join("key.pem"), "no key").expect("written");
     let Err(error) = Server::start(config) else { panic!("it started") };
-    assert!(matches!(&error, StartError::Tls(fault) if fault.to_string().contains("key.pem")), "{error:?}");
+    assert_matches!(&error, StartError::Tls(fault) if fault.to_string().contains("key.pem"));
     assert!(!dir.path().join("data").exists(), "the data folder was made");
 }
 

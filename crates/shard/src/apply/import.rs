@@ -106,6 +106,7 @@ pub(super) fn verify(state: &State, progress: &Progress, incoming: &IncomingFami
 mod tests {
     use super::*;
     use crate::family::BackgroundWork;
+    use std::assert_matches;
 
     #[test]
     fn replaced_draft_is_freed_off_the_event_loop() {
@@ -120,7 +121,7 @@ mod tests {
         }
 
         let [Effect::BackgroundWork(work)] = &effects[..] else { panic!("{effects:?}") };
-        assert!(matches!(&**work, BackgroundWork::Free(Move::Receiving(_, old)) if old.draft.id == 1), "{work:?}");
+        assert_matches!(&**work, BackgroundWork::Free(Move::Receiving(_, old)) if old.draft.id == 1, "{work:?}");
         assert_eq!((incoming.draft.id, incoming.draft.bytes()), (2, 1));
     }
 }

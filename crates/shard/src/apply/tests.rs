@@ -15,6 +15,7 @@ use mortarmq_types::{
     Cause, ClusterTime, DeliveryId, Epoch, GroupId, MemberId, Partition, ProducerId, ProducerSeq, Seq,
     TopicIncarnation, WallTime,
 };
+use std::assert_matches;
 
 mod catalog;
 mod changes;
@@ -356,7 +357,7 @@ fn a_member_whose_leases_are_still_being_ended_cannot_come_back() {
     bench.run(&[]);
     bench.run(&[]);
     let applied = bench.run(&[join("billing", MEMBER)]);
-    assert!(matches!(applied.outcomes[0], Outcome::Joined { .. }), "all have ended: {applied:?}");
+    assert_matches!(applied.outcomes[0], Outcome::Joined { .. }, "all have ended: {applied:?}");
 }
 
 #[test]

@@ -180,10 +180,7 @@ fn framed(out: &mut BytesMut, kind: Kind, fill: impl FnOnce(&mut BytesMut)) {
 
 /// Apply validates names, so text of any length must be encodable. It is truncated to the wire protocol's limit.
 pub(super) fn put_text(out: &mut BytesMut, text: &str) {
-    let mut end = text.len().min(usize::from(u16::MAX));
-    while !text.is_char_boundary(end) {
-        end -= 1;
-    }
+    let end = text.floor_char_boundary(usize::from(u16::MAX));
     out.put_u16(u16::try_from(end).expect("truncated to 16 bits"));
     out.put_slice(&text.as_bytes()[..end]);
 }

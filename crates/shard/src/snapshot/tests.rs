@@ -22,6 +22,7 @@ use mortarmq_types::{
     Cause, ClusterTime, DeliveryId, Epoch, GroupId, KeyHash, LeaseTime, MemberId, Partition, ProducerId, ProducerSeq,
     Seq, TopicIncarnation, TopicTime, WallTime,
 };
+use std::assert_matches;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -365,7 +366,7 @@ fn p11_a_layout_that_does_not_match_the_apply_version_is_rejected() {
         let mut bytes = BytesMut::from(bytes);
         bytes[4] = version;
         let error = Shard::from_snapshot(bytes.freeze()).err();
-        assert!(matches!(error, Some(SnapshotError::Field { field: "version", .. })), "{error:?}");
+        assert_matches!(error, Some(SnapshotError::Field { field: "version", .. }));
     }
 }
 

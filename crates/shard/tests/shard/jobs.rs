@@ -13,6 +13,7 @@ use mortarmq_types::{
     Cause, ClusterTime, Epoch, GroupId, MemberId, Partition, ProducerId, ProducerSeq, Seq, TopicIncarnation, TopicTime,
     WallTime,
 };
+use std::assert_matches;
 
 const TOPIC: TopicIncarnation = TopicIncarnation::new(1);
 const GROUP: GroupId = GroupId::new(1);
@@ -198,7 +199,7 @@ fn full_shard_defers_nothing() {
 
     let outcomes = queue.run([reschedule(2, 100), postpone(&lease, 100), change(3, JobAction::Cancel)]).outcomes;
     assert_eq!(outcomes[0], Outcome::Refused(Refusal::DelayQuota { limit: 3 }));
-    assert!(matches!(outcomes[2], Outcome::Job { code: JobCode::Done, .. }), "{outcomes:?}");
+    assert_matches!(outcomes[2], Outcome::Job { code: JobCode::Done, .. }, "{outcomes:?}");
 
     let status = queue.shard.state().job(TOPIC, "default", Partition::ZERO, lease.seq, queue.stamp.time).unwrap();
     assert_eq!((status.state, status.due, status.attempts), (JobState::Retrying, Some(TopicTime::new(101)), 0));

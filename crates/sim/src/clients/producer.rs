@@ -234,7 +234,7 @@ impl World {
             return;
         }
         // Retried messages may be interleaved with ones in flight, and a batch needs consecutive sequence numbers.
-        let is_batch = is_batch && all.windows(2).all(|pair| pair[0].seq + 1 == pair[1].seq);
+        let is_batch = is_batch && all.array_windows().all(|[this, next]| this.seq + 1 == next.seq);
         let producer = &mut self.producers[number];
         let request = Request::Publish(producer.run(topic, &all, is_batch, self.topics.get(producer.topic)));
         if is_batch {

@@ -1,5 +1,6 @@
 //! Tests that a backup downloads only what it lacks, survives a crash at any point, and is rejected if anything in it changes.
 
+use std::assert_matches;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -205,12 +206,12 @@ fn a_directory_with_other_data_is_never_written() {
     let before = disk.digest();
     let other = back_up(&disk, &leader, Manifest { cluster_id: [8; 16], ..next.clone() });
     assert!(matches!(other, Err(BackupError::OtherCluster { .. })) && disk.digest() == before);
-    assert!(matches!(require_empty(&disk, dir()), Err(BackupError::NotEmpty { .. })));
+    assert_matches!(require_empty(&disk, dir()), Err(BackupError::NotEmpty { .. }));
 
     let (of_node, ..) = filled(3);
     assert!(!is_backup(&of_node, data()));
     let begun = Download::begin(Arc::new(of_node), data(), next);
-    assert!(matches!(begun.map(drop), Err(BackupError::NotEmpty { name, .. }) if name == "journal"));
+    assert_matches!(begun.map(drop), Err(BackupError::NotEmpty { name, .. }) if name == "journal");
 }
 
 fn key_and_size(record: &Bytes) -> Option<(KeyHash, u32)> {
@@ -284,7 +285,7 @@ fn p11_damaged_checkpoint_fails_backup() {
     of_leader.flip_bit(&data().join(name), 40, 0).expect("flipped");
 
     let failed = back_up(&MemoryDisk::new(), &leader, manifest(20, bytes));
-    assert!(matches!(failed, Err(BackupError::DamagedAtSource { file }) if file == name));
+    assert_matches!(failed, Err(BackupError::DamagedAtSource { file }) if file == name);
 }
 
 #[test]

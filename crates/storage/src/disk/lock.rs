@@ -77,6 +77,7 @@ impl DirectoryLock {
 #[cfg(test)]
 mod tests {
     use super::{DirectoryLock, LockError};
+    use std::assert_matches;
 
     #[test]
     fn rule_10_a_data_directory_has_one_holder_at_a_time() {
@@ -84,10 +85,10 @@ mod tests {
         let data_dir = folder.path().join("data");
         let first = DirectoryLock::acquire(&data_dir).expect("the first holder");
         let second = DirectoryLock::acquire(&data_dir).expect_err("a second holder");
-        assert!(matches!(&second, LockError::InUse { data_dir: found } if *found == data_dir), "{second}");
+        assert_matches!(&second, LockError::InUse { data_dir: found } if *found == data_dir, "{second}");
         assert!(second.to_string().contains("in use by another process"));
         let reader = DirectoryLock::acquire_existing(&data_dir).expect_err("a holder that only reads");
-        assert!(matches!(reader, LockError::InUse { .. }), "{reader}");
+        assert_matches!(reader, LockError::InUse { .. }, "{reader}");
         drop(first);
         let reader = DirectoryLock::acquire_existing(&data_dir).expect("free").expect("it is there");
         DirectoryLock::acquire(&data_dir).expect_err("held by one that only reads");

@@ -1,5 +1,6 @@
 //! Failure rule 4 and P11: the identity file is written atomically, and a missing or damaged identity is never guessed.
 
+use std::assert_matches;
 use std::io;
 use std::path::{Path, PathBuf};
 
@@ -55,7 +56,7 @@ fn corrupt(bytes: &[u8]) -> (u64, &'static str) {
     match read(&disk) {
         Err(IdentityError::Corrupt { path: found, offset, what }) if found == path() => {
             let refused = write(&disk, &identity()).expect_err("it is not written over");
-            assert!(matches!(refused, IdentityError::Corrupt { .. }), "{refused}");
+            assert_matches!(refused, IdentityError::Corrupt { .. }, "{refused}");
             assert_eq!(self::bytes(&disk), bytes);
             (offset, what)
         }
@@ -114,11 +115,11 @@ fn rule_4_only_a_name_that_is_not_there_is_no_identity() {
     // A directory at the file's path and a failing disk are both errors.
     let blocked = MemoryDisk::new();
     blocked.create_dir_all(&path()).expect("made");
-    assert!(matches!(read(&blocked), Err(IdentityError::Io { .. })));
+    assert_matches!(read(&blocked), Err(IdentityError::Io { .. }));
     disk.crash_at(disk.operations() + 1);
     disk.create_dir_all(Path::new("other")).expect_err("the power is gone");
     let error = read(&disk).expect_err("no answer");
-    assert!(matches!(&error, IdentityError::Io { path: found, .. } if *found == path()), "{error}");
+    assert_matches!(&error, IdentityError::Io { path: found, .. } if *found == path(), "{error}");
     assert_eq!(error.to_string(), "cannot open data/identity");
 }
 
@@ -179,7 +180,7 @@ fn rule_4_another_identity_is_never_replaced() {
     ];
     for other in others {
         let refused = write(&disk, &other).expect_err("another");
-        assert!(matches!(&refused, IdentityError::Another { path: found } if *found == path()), "{refused}");
+        assert_matches!(&refused, IdentityError::Another { path: found } if *found == path(), "{refused}");
         assert_eq!(read(&disk).expect("sound"), Some(identity()));
     }
 }
@@ -195,7 +196,7 @@ fn what_is_no_identity_is_not_written() {
     for identity in invalid {
         let disk = MemoryDisk::new();
         let refused = write(&disk, &identity).expect_err("invalid");
-        assert!(matches!(refused, IdentityError::Invalid { .. }), "{refused}");
+        assert_matches!(refused, IdentityError::Invalid { .. }, "{refused}");
         assert_eq!(disk.operations(), 0, "nothing was touched");
     }
 }
@@ -246,7 +247,7 @@ fn rule_2_a_failed_operation_is_told_and_leaves_no_half_identity() {
         let disk = MemoryDisk::new();
         disk.fail_at(operation);
         let error = write(&disk, &identity()).expect_err("it failed");
-        assert!(matches!(&error, IdentityError::Io { source, .. } if source.kind() == io::ErrorKind::Other), "{error}");
+        assert_matches!(&error, IdentityError::Io { source, .. } if source.kind() == io::ErrorKind::Other, "{error}");
         for seed in 0..16 {
             let left = read(&disk.after_power_loss(seed)).expect("none or sound");
             assert!(left.is_none() || left == Some(identity()), "operation {operation} seed {seed}");
@@ -293,10 +294,10 @@ fn rule_4_a_promise_becomes_the_identity_whatever_happens_meanwhile() {
 fn rule_4_what_was_not_promised_is_not_fulfilled() {
     let disk = MemoryDisk::new();
     let mut promise = Identity { state: IdentityState::Promise, ..identity() };
-    assert!(matches!(promise.fulfil(&disk, Path::new(DATA_DIR)), Err(IdentityError::Another { .. })));
+    assert_matches!(promise.fulfil(&disk, Path::new(DATA_DIR)), Err(IdentityError::Another { .. }));
     let other = Identity { cluster_id: [0; 16], ..identity() };
     other.write(&disk, Path::new(DATA_DIR)).expect("an empty folder");
-    assert!(matches!(promise.fulfil(&disk, Path::new(DATA_DIR)), Err(IdentityError::Another { .. })));
+    assert_matches!(promise.fulfil(&disk, Path::new(DATA_DIR)), Err(IdentityError::Another { .. }));
     assert_eq!(promise.state, IdentityState::Promise);
 }
 
@@ -338,11 +339,11 @@ fn rule_4_who_has_or_has_promised_anything_does_not_ask() {
         let disk = MemoryDisk::new();
         let mut found = Identity { state, ..identity() };
         found.write(&disk, Path::new(DATA_DIR)).expect("an empty folder");
-        assert!(matches!(found.ask_as(&disk, Path::new(DATA_DIR), 5), Err(IdentityError::Invalid { .. })));
+        assert_matches!(found.ask_as(&disk, Path::new(DATA_DIR), 5), Err(IdentityError::Invalid { .. }));
         let mut asks = Identity { state: IdentityState::Asks, ..identity() };
-        assert!(matches!(asks.write(&disk, Path::new(DATA_DIR)), Err(IdentityError::Another { .. })));
+        assert_matches!(asks.write(&disk, Path::new(DATA_DIR)), Err(IdentityError::Another { .. }));
         if state == IdentityState::Made {
-            assert!(matches!(asks.admit(&disk, Path::new(DATA_DIR)), Err(IdentityError::Another { .. })));
+            assert_matches!(asks.admit(&disk, Path::new(DATA_DIR)), Err(IdentityError::Another { .. }));
         }
     }
 }

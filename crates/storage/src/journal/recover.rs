@@ -452,7 +452,9 @@ fn read_batch(window: &mut Window, place: &BatchPosition, batches_end: u64) -> s
     }
     let raw = window.read(place.offset, disk_bytes as usize)?;
     // The batch checksum cannot detect one valid mark replacing another, because each mark ends with its own CRC.
-    let is_of_batch = |(sector, offset)| Mark::of(sector, place.generations, offset) == Mark::Batch(place.batch);
+    let is_of_batch = |(sector, offset): (&[u8; SECTOR_BYTES], _)| {
+        Mark::of(sector, place.generations, offset) == Mark::Batch(place.batch)
+    };
     let offsets = (place.offset..).step_by(SECTOR_BYTES);
     if !raw.as_chunks::<SECTOR_BYTES>().0.iter().zip(offsets).all(is_of_batch) {
         return Ok(None);

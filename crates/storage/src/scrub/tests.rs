@@ -1,5 +1,6 @@
 //! P11: the scrub finds damage in old data while a node runs, and never reports the node's own activity as damage.
 
+use std::assert_matches;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -326,7 +327,7 @@ fn a_directory_that_cannot_be_listed_ends_the_pass_and_not_the_scrub() {
     let mut scrub = Scrub::new(Arc::new(counting.clone()), PathBuf::from(DATA_DIR));
     counting.refuses_lists.store(true, Ordering::Relaxed);
     let error = scrub.step(ALL, &mut |finding| panic!("{finding:?}")).expect_err("refused");
-    assert!(matches!(error, VerifyError::Io { .. }), "{error}");
+    assert_matches!(error, VerifyError::Io { .. }, "{error}");
     counting.refuses_lists.store(false, Ordering::Relaxed);
     let (done, findings) = finish(&mut scrub, ALL, |_| ());
     assert_eq!((done, findings), pass(&counting.disk, ALL));

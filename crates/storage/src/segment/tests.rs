@@ -3,6 +3,7 @@
 mod faults;
 mod ledger_reads;
 
+use std::assert_matches;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -160,13 +161,13 @@ fn p10_a_sequence_that_is_not_the_next_is_refused() {
     let mut writer = open(&MemoryDisk::new());
     for (seq, expected) in [(2, 1), (0, 1)] {
         let refused = writer.append(&[record(seq, 1)]).expect_err("not the first");
-        assert!(matches!(refused, AppendError::OutOfOrder { expected: next, .. } if next == Seq::new(expected)));
+        assert_matches!(refused, AppendError::OutOfOrder { expected: next, .. } if next == Seq::new(expected));
     }
     writer.append(&[record(1, 1), record(2, 1)]).expect("appended");
     writer.append(&[record_in(TOPIC, Partition::new(4), 1, 1)]).expect("another partition");
     for seq in [1, 2, 4] {
         let refused = writer.append(&[record(seq, 1)]).expect_err("not the next");
-        assert!(matches!(refused, AppendError::OutOfOrder { expected, .. } if expected == Seq::new(3)), "{refused}");
+        assert_matches!(refused, AppendError::OutOfOrder { expected, .. } if expected == Seq::new(3), "{refused}");
     }
     writer.append(&[record(3, 1)]).expect("the next");
 }
@@ -229,11 +230,11 @@ fn p11_valid_bytes_in_the_wrong_place_are_never_served() {
     segment.read_exact_at(&mut bytes, 32).expect("read");
     segment.write_all_at(&bytes, 32 + 78).expect("written");
     let error = read(&reader, 2, 3, 1000).expect_err("another sequence");
-    assert!(matches!(&error, ReadError::Corrupt { offset: 110, .. }), "{error}");
+    assert_matches!(&error, ReadError::Corrupt { offset: 110, .. }, "{error}");
     elsewhere.read_exact_at(&mut bytes, 32).expect("read");
     segment.write_all_at(&bytes, 32).expect("written");
     let error = read(&reader, 1, 2, 1000).expect_err("another topic");
-    assert!(matches!(&error, ReadError::Corrupt { offset: 32, .. }), "{error}");
+    assert_matches!(&error, ReadError::Corrupt { offset: 32, .. }, "{error}");
     // A whole file of another topic.
     writer.shared.close_files(|_| true);
     let mut file = vec![0; 110];
@@ -409,7 +410,7 @@ fn rule_4_a_reset_empties_the_topics_only_if_there_is_a_journal_to_rebuild_them_
     let before = partition_files(&disk, Path::new(DATA_DIR));
     let mut writer = open(&disk);
     let refused = writer.reset().expect_err("no journal");
-    assert!(matches!(refused, DirectoryError::JournalMissing { .. }), "{refused}");
+    assert_matches!(refused, DirectoryError::JournalMissing { .. }, "{refused}");
     assert_eq!(partition_files(&disk, Path::new(DATA_DIR)), before);
     let journal_options = JournalOptions::new(ShardId::ZERO);
     let journal_disk: Arc<dyn Disk> = Arc::new(disk.clone());
@@ -432,15 +433,15 @@ fn rule_8_a_full_disk_pauses_the_writer_and_loses_nothing() {
     let mut writer = open(&disk);
     writer.append(&[record(1, 50)]).expect("appended");
     disk.set_full(true);
-    assert!(matches!(writer.flush(), Err(FlushError::DiskFull { .. })));
+    assert_matches!(writer.flush(), Err(FlushError::DiskFull { .. }));
     writer.append(&[record(2, 50)]).expect("still taken");
-    assert!(matches!(writer.flush(), Err(FlushError::DiskFull { .. })));
+    assert_matches!(writer.flush(), Err(FlushError::DiskFull { .. }));
     assert!(read(&writer.reader(), 1, 9, 1000).expect("read").is_empty());
     disk.set_full(false);
     writer.flush().expect("flushed");
     disk.set_full(true);
     writer.append(&[record(3, 5000)]).expect("appended");
-    assert!(matches!(writer.flush(), Err(FlushError::DiskFull { .. })));
+    assert_matches!(writer.flush(), Err(FlushError::DiskFull { .. }));
     disk.set_full(false);
     writer.flush().expect("flushed");
     assert_eq!(seqs(&read(&writer.reader(), 1, 9, usize::MAX).expect("read")), [1, 2, 3]);
@@ -463,9 +464,9 @@ fn rule_2_after_a_failed_write_or_sync_the_writer_takes_nothing_more() {
         let mut writer = open(&disk);
         disk.fail_at(operation);
         writer.append(&records).expect("appended");
-        assert!(matches!(writer.flush(), Err(FlushError::Io { .. })), "operation {operation}");
-        assert!(matches!(writer.flush(), Err(FlushError::Poisoned)));
-        assert!(matches!(writer.append(&[record(41, 1)]), Err(AppendError::Poisoned)));
+        assert_matches!(writer.flush(), Err(FlushError::Io { .. }), "operation {operation}");
+        assert_matches!(writer.flush(), Err(FlushError::Poisoned));
+        assert_matches!(writer.append(&[record(41, 1)]), Err(AppendError::Poisoned));
     }
 }
 

@@ -1,5 +1,6 @@
 //! Tests that a peer's checkpoint installs over any prior state, and that a crash at any point leaves the old or the new state.
 
+use std::assert_matches;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -90,7 +91,7 @@ fn only_what_is_missing_is_fetched() {
     };
     let mut staging = writer.staging();
     let (step, fetched) = fetch(&mut staging, &reader, 40, bytes);
-    assert!(matches!(step, StagingStep::Whole { ref snapshot, .. } if &snapshot[..] == b"the state"), "{step:?}");
+    assert_matches!(step, StagingStep::Whole { ref snapshot, .. } if &snapshot[..] == b"the state");
     assert!(fetched < all * 3 / 4, "{fetched} of {all} bytes, half of it was there");
     // After a process restart, nothing is fetched again.
     let mut again = open(&disk.after_process_kill()).staging();
@@ -111,7 +112,7 @@ fn p11_bytes_that_are_not_what_the_checkpoint_lists_are_fetched_anew() {
     let reader = leader.reader();
     let (disk, writer, _) = filled(1);
     let mut staging = writer.staging();
-    assert!(matches!(fetch(&mut staging, &reader, 40, bytes).0, StagingStep::Whole { .. }));
+    assert_matches!(fetch(&mut staging, &reader, 40, bytes).0, StagingStep::Whole { .. });
     // Corrupt both a staged file and an installed one.
     let folder = data().join("topics").join(TOPIC.to_hex()).join("0");
     let names = disk.list(&folder).expect("a folder");
@@ -152,7 +153,7 @@ fn rules_2_and_5_a_crash_at_any_operation_leaves_one_state_or_the_other() {
     let reader = leader.reader();
     let (disk, writer, _) = filled(20);
     let (step, _) = fetch(&mut writer.staging(), &reader, 40, bytes);
-    assert!(matches!(step, StagingStep::Whole { .. }));
+    assert_matches!(step, StagingStep::Whole { .. });
     let (mut old, mut new) = (0, 0);
     for operation in 1.. {
         let disk = disk.after_process_kill();
@@ -213,7 +214,7 @@ fn p11_an_interrupted_install_is_named_and_each_of_its_bytes_is_read_where_it_wa
     let (_, leader, bytes) = filled(40);
     let (disk, writer, _) = filled(20);
     write_identity(&disk);
-    assert!(matches!(fetch(&mut writer.staging(), &leader.reader(), 40, bytes).0, StagingStep::Whole { .. }));
+    assert_matches!(fetch(&mut writer.staging(), &leader.reader(), 40, bytes).0, StagingStep::Whole { .. });
     let what = |disk: &MemoryDisk, part: &str| found(disk).iter().filter(|found| found.what.contains(part)).count();
     assert!(what(&disk, "unused until installed") > 1, "{:?}", found(&disk));
     let dir = data().join("checkpoints");
@@ -317,7 +318,7 @@ fn rule_2_a_node_that_begins_anew_does_not_trust_the_files_that_it_wrote_last() 
 fn install_and_lose_power(disk: &MemoryDisk, leader: &SegmentWriter, log_index: u64, bytes: u64) {
     let mut writer = open(disk);
     let mut staging = writer.staging();
-    assert!(matches!(fetch(&mut staging, &leader.reader(), log_index, bytes).0, StagingStep::Whole { .. }));
+    assert_matches!(fetch(&mut staging, &leader.reader(), log_index, bytes).0, StagingStep::Whole { .. });
     assert_eq!(staging.install(&mut writer).expect("no crash"), None);
     staging.finish(log_index).expect("no crash");
     let found = disk.after_power_loss(1);

@@ -1,5 +1,6 @@
 //! P11: verification checks every live byte, distinguishes damage from crash leftovers, and modifies nothing.
 
+use std::assert_matches;
 use std::path::Path;
 
 use mortarmq_types::Seq;
@@ -241,7 +242,7 @@ fn folder_without_data_is_an_error() {
     disk.create_dir_all(Path::new("other")).expect("made");
     for dir in ["other", "nowhere"] {
         let error = verify(&disk, Path::new(dir), &mut |_| ()).expect_err("no data");
-        assert!(matches!(error, VerifyError::NoData { .. }), "{error}");
+        assert_matches!(error, VerifyError::NoData { .. }, "{error}");
     }
 }
 

@@ -166,7 +166,7 @@ impl Tally {
         }
 
         times.sort();
-        times.windows(2).map(|pair| pair[1] - pair[0]).max().unwrap_or_default()
+        times.array_windows().map(|[this, next]| *next - *this).max().unwrap_or_default()
     }
 
     /// Confirmed messages that were never delivered to a group.

@@ -108,7 +108,7 @@ impl Progress {
 
         let acks = self.acked_at.len() - 1;
         self.acked_at.push(Instant::now());
-        let pauses = self.acked_at.windows(2).map(|pair| (pair[1] - pair[0], pair[0] - self.acked_at[0]));
+        let pauses = self.acked_at.array_windows().map(|[this, next]| (*next - *this, *this - self.acked_at[0]));
         let (pause, begin) = pauses.max().unwrap_or_default();
 
         let report = format!("{}: {acks} acked, longest pause {pause:.2?} after {begin:.1?}", self.topic);

@@ -1,5 +1,6 @@
 //! Tests of TLS and MAC-protected streams over loopback sockets: data transfer, back-pressure, shutdown and errors.
 
+use std::assert_matches;
 use std::io::{self, ErrorKind};
 use std::path::PathBuf;
 use std::time::Duration;
@@ -348,7 +349,7 @@ async fn a_server_without_tls_and_one_with_another_certificate_are_told_apart() 
         assert!(reason.contains(told), "{reason}");
         // In TLS 1.3 the server's handshake ends with the client's, so it sees the alert then or on its next read.
         if let Err(error) = alerted {
-            assert!(matches!(TlsFault::of(&error), Some(TlsFault::Broken { .. })), "{error}");
+            assert_matches!(TlsFault::of(&error), Some(TlsFault::Broken { .. }), "{error}");
         }
     }
     let (ours, _theirs) = sockets().await;
@@ -376,5 +377,5 @@ fn a_file_that_is_wrong_is_named_with_what_to_do() {
     std::fs::write(files.path("empty.pem"), "-----BEGIN CERTIFICATE-----\nAAAA\n-----END CERTIFICATE-----\n")
         .expect("written");
     let empty = Connector::new(&Roots::File(files.path("empty.pem"))).expect_err("no certificate");
-    assert!(matches!(empty, FileFault::Unusable { .. }), "{empty}");
+    assert_matches!(empty, FileFault::Unusable { .. }, "{empty}");
 }

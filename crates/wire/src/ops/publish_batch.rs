@@ -171,6 +171,7 @@ pub(super) fn check_batch_count(writer: &mut FrameWriter<'_>, field: &'static st
 mod tests {
     use bytes::BytesMut;
     use mortarmq_types::{Partition, Position, ProducerId, ProducerSeq, Seq};
+    use std::assert_matches;
 
     use super::{PublishBatch, PublishBatchOk, PublishRecord, RecordOk};
     use crate::body::RecordBody;
@@ -232,7 +233,7 @@ mod tests {
         let (body, _) = RecordBody::parse(&bytes, false).expect("within the limits");
         let records = [PublishRecord { body, options: PublishOptions::default() }; 3];
         let mut out = BytesMut::from(b"before".as_slice());
-        assert!(matches!(batch(0, &records).encode(&mut out), Err(EncodeError::TooLarge { .. })));
+        assert_matches!(batch(0, &records).encode(&mut out), Err(EncodeError::TooLarge { .. }));
         assert_eq!(out, b"before".as_slice());
         assert_eq!(batch(0, &records[..2]).encode(&mut out), Ok(()));
     }

@@ -1,5 +1,6 @@
 //! Tests of the producer stream: sequence numbers, retries and identity changes under rejections and disconnects.
 
+use std::assert_matches;
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
@@ -323,7 +324,7 @@ fn p3_identity_of_the_caller_ends_rather_than_to_be_changed() {
     let results = bench.results();
     assert_eq!(results[0].1.as_ref().unwrap_err().code(), Some(ErrorCode::ProducerSeqInvalid));
     let ended = &results[1].1.as_ref().unwrap_err().error;
-    assert!(matches!(ended, ClientError::IdentityEnded { .. }), "{ended}");
+    assert_matches!(ended, ClientError::IdentityEnded { .. }, "{ended}");
     assert_eq!(&bench.publish().unwrap_err(), ended);
 }
 

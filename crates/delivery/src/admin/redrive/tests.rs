@@ -2,6 +2,7 @@
 
 use bytes::BytesMut;
 use mortarmq_types::{Attempt, Cause, DeliveryId, KeyHash, LeaseTime, MemberId, Position, Seq, TopicTime};
+use std::assert_matches;
 
 use super::{MarkLimit, Redriven, Refused};
 use crate::admin::drop_reason::DropReason;
@@ -73,7 +74,7 @@ impl Rig {
         };
         let mut handed = LeaseOutcome::default();
         let stop = self.group.lease(&request, &RULES, &Keys, &mut self.last_delivery, &mut handed);
-        assert!(matches!(stop, LeaseStop::NothingReady | LeaseStop::LimitReached), "{stop:?}");
+        assert_matches!(stop, LeaseStop::NothingReady | LeaseStop::LimitReached);
         self.check();
         handed.leased
     }

@@ -260,7 +260,7 @@ async fn p4_p9_a_rolling_restart_under_load_loses_nothing_and_no_ack_is_forgotte
     consuming.close().await;
     let wanted: BTreeMap<u64, u32> = (0..confirmed.len() as u64).map(|number| (number, 1)).collect();
     assert_eq!(seen, wanted, "each came once");
-    let longest = confirmed.windows(2).map(|pair| pair[1] - pair[0]).max();
+    let longest = confirmed.array_windows().map(|[this, next]| *next - *this).max();
     println!("{} confirmed during a rolling restart, longest silence {longest:?}", confirmed.len());
     // No message is left to redeliver.
     let counters = cluster.nodes[cluster.leader()].rows(&["balance"]);

@@ -1,5 +1,6 @@
 //! Authentication, grants, ownership and the cross-site guard.
 
+use std::assert_matches;
 use std::io::Write;
 
 use serde_json::json;
@@ -43,7 +44,7 @@ fn five_wrong_passwords_throttle_only_that_name_whether_or_not_it_exists() {
             attempt(number).expect(401);
         }
         let locked = attempt(5).expect_refused(429, "too many failed authentication attempts");
-        assert!(matches!(locked.header("retry-after").map(str::parse::<u32>), Some(Ok(1..=12))), "{locked}");
+        assert_matches!(locked.header("retry-after").map(str::parse::<u32>), Some(Ok(1..=12)), "{locked}");
     }
     wait_for(LONG, || node.nodes[0].log_since_start().find("too many wrong passwords user=\"anna\""));
     bob.get("/v1/topics").expect(200);

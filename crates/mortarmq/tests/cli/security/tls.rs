@@ -1,5 +1,6 @@
 //! TLS from the user's side: the files and output of `init`, and a command's errors when client and broker settings do not match.
 
+use std::assert_matches;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::process::Stdio;
@@ -154,7 +155,7 @@ fn a_command_that_trusts_another_ca_or_speaks_no_tls_is_told_what_to_do() {
         (&["topics", "list"], &[("MORTARMQ_TLS_CA", "/no/such.pem")], "/no/such.pem"),
     ] {
         let done = begun.ask(args, environment);
-        assert!(matches!(done.code, Some(2..=4)), "{args:?} {environment:?}: {:?} {}", done.code, done.stdout);
+        assert_matches!(done.code, Some(2..=4), "{args:?} {environment:?}: {:?} {}", done.code, done.stdout);
         assert!(done.stderr.contains(told), "{args:?} {environment:?}: {}", done.stderr);
     }
     // The certificate does not cover this address of the machine.

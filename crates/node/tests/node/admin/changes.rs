@@ -1,5 +1,6 @@
 //! Changes to settings and topics on a full node, while producers publish and consumers hold leases.
 
+use std::assert_matches;
 use std::collections::{BTreeMap, BTreeSet};
 
 use mortarmq_node::{
@@ -297,7 +298,7 @@ fn topic_deletion_removes_dependents() {
     let dead_letters = AdminOperation::DeleteTopic { name: "$dlq.orders".to_owned() };
     assert_eq!(refused(&rig.admin(dead_letters).expect("no crash")).0, ErrorCode::InvalidTopic);
     let reply = rig.admin(AdminOperation::DeleteTopic { name: "orders".to_owned() }).expect("no crash");
-    assert!(matches!(reply.result, Ok(QueryResponse::Done)), "{reply:?}");
+    assert_matches!(reply.result, Ok(QueryResponse::Done), "{reply:?}");
     assert_eq!(ack(&mut rig, CONNECTION, &held[1]), Err(ErrorCode::UnknownMember), "the subscription ended with it");
     assert!(rig.node.shard().state().topics.is_empty());
     let settings = rig.declare("orders", 4).expect("no crash");

@@ -6,6 +6,7 @@
 //!
 //! `MORTARMQ_LIVES=500` runs more random scripts; `MORTARMQ_SEED=N MORTARMQ_LIVES=1` replays one.
 
+use std::assert_matches;
 use std::collections::BTreeSet;
 
 use mortarmq_node::{AdminOperation, Delivery, Query, QueryResponse, Request, Response, SeekTarget};
@@ -95,7 +96,7 @@ impl Record {
     fn admin(&mut self, rig: &mut Rig, operation: AdminOperation, may: &[u64], does: &[u64]) -> Result<(), Crashed> {
         self.may_be_settled.extend(may);
         let reply = rig.admin(operation)?;
-        assert!(matches!(&reply.result, Ok(QueryResponse::Repositioned(_))), "{reply:?}");
+        assert_matches!(&reply.result, Ok(QueryResponse::Repositioned(_)), "{reply:?}");
         assert!(reply.position.commit_index > self.commit_index, "P10: {reply:?}");
         self.commit_index = reply.position.commit_index;
         self.settled.extend(does);

@@ -2,6 +2,7 @@
 //! nothing. Method: delete a topic with 16 partitions and 2,000 groups, each with a member and an open pull, amid publishes and
 //! settles. The tests count units of work and loop iterations, never elapsed time.
 
+use std::assert_matches;
 use std::collections::BTreeSet;
 
 use mortarmq_node::{ErrorCode, Query, QueryResponse, Request, Response};
@@ -60,10 +61,10 @@ fn p2_p9_large_topic_deletion_is_incremental() {
     let codes: Vec<_> = replies.iter().map(|reply| reply.result.as_ref().map_err(|failure| failure.code)).collect();
     assert_eq!(codes.len(), 3 + 3 + 1 + 3 + 3 + 1);
     assert!(codes[..6].iter().all(|code| matches!(code, Ok(Response::Published(_)))), "{codes:?}");
-    assert!(matches!(codes[6], Ok(Response::Deleted { existed: true })), "{codes:?}");
+    assert_matches!(codes[6], Ok(Response::Deleted { existed: true }), "{codes:?}");
     assert!(codes[7..10].iter().all(|code| matches!(code, Err(ErrorCode::UnknownTopic))), "P2: {codes:?}");
     assert!(codes[10..13].iter().all(|code| matches!(code, Ok(Response::Published(_)))), "{codes:?}");
-    assert!(matches!(codes[13], Ok(Response::Declared { existed: false, .. })), "the name is free at once: {codes:?}");
+    assert_matches!(codes[13], Ok(Response::Declared { existed: false, .. }), "the name is free at once: {codes:?}");
     let state = rig.node.shard().state();
     assert_eq!((state.topics.len(), state.groups.len()), (2, 1), "all that is known is the others'");
     assert!(rig.node.shard().has_remains(), "and that was not all of the work");
@@ -80,7 +81,7 @@ fn p2_p9_large_topic_deletion_is_incremental() {
         (turns, reported) = (turns + 1, rig.pulls.len());
         if turns % 5 == 0 {
             let replies = rig.request(CONNECTION, vec![Request::Ping]).expect("no crash");
-            assert!(matches!(replies[0].result, Ok(Response::Pong)));
+            assert_matches!(replies[0].result, Ok(Response::Pong));
         }
     }
     // Each group has at least a position and a timer in each partition.

@@ -1,5 +1,6 @@
 //! Consumer group admin operations on a full node: purge, seek in both directions and delete, with restarts and power losses.
 
+use std::assert_matches;
 use std::collections::BTreeSet;
 
 use mortarmq_admin_api::Repositioned;
@@ -261,7 +262,7 @@ fn p4_recreated_group_starts_after_the_deletion() {
     }
     // Handles from the old group cannot settle messages in the new one.
     let late = rig.request(CONNECTION, vec![settle(2, &more[0], SettleKind::Ack)]).expect("no crash");
-    assert!(matches!(&late[0].result, Ok(Response::Settled(codes)) if codes[0] != SettleCode::Done), "{late:?}");
+    assert_matches!(&late[0].result, Ok(Response::Settled(codes)) if codes[0] != SettleCode::Done, "{late:?}");
     assert_eq!(counters(&mut rig).expect("no crash"), [10, 0, 0, 10]);
 }
 

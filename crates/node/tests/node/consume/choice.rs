@@ -1,6 +1,7 @@
 //! Goal: a receive among several topics leases from the right one, never more than it has asked for, and within every limit.
 //! Method: examples, and random histories beside a model of the choice.
 
+use std::assert_matches;
 use std::collections::VecDeque;
 
 use mortarmq_node::{Call, CallResponse, Candidate, ErrorCode, GroupName, Receive, Received, Request, Settlement};
@@ -87,7 +88,7 @@ impl Tasks {
         let items: Vec<_> = messages.iter().map(|message| (group.receipt(message), SettleKind::Ack)).collect();
         let call = self.call(Call::Settle { group, items });
         let reply = self.rig.calls.remove(&call).expect("it is committed").result;
-        assert!(matches!(reply, Ok(CallResponse::Settled(all)) if all.iter().all(|it| *it == Settlement::Done)));
+        assert_matches!(reply, Ok(CallResponse::Settled(all)) if all.iter().all(|it| *it == Settlement::Done));
     }
 
     fn commands(&self) -> u64 {

@@ -6,6 +6,7 @@ use mortarmq_shard::{SettleKind, StartPolicy, Times};
 use mortarmq_storage::MemoryDisk;
 use mortarmq_types::{MemberId, Partition, Seq, TopicIncarnation, WallTime};
 use mortarmq_wire::ErrorCode;
+use std::assert_matches;
 
 use crate::support::{CONNECTION, Rig, RigOptions, number_of, publish, publish_timed, settle, trace_of};
 
@@ -40,13 +41,13 @@ fn join(rig: &mut Rig, topic: TopicIncarnation, group: &str, subscription: u16, 
         secret: 1,
     };
     let replies = rig.request(CONNECTION, vec![Request::Subscribe(subscribe)]).expect("no crash");
-    assert!(matches!(replies[0].result, Ok(Response::Subscribed { .. })), "{replies:?}");
+    assert_matches!(replies[0].result, Ok(Response::Subscribed { .. }), "{replies:?}");
 }
 
 fn send(rig: &mut Rig, topic: TopicIncarnation, number: u64, key: &[u8], delay_ms: u64, ttl_ms: u64) {
     let request = publish_timed(topic, 0, number..number + 1, key, Times { delay_ms, ttl_ms });
     let replies = rig.request(CONNECTION, vec![request]).expect("no crash");
-    assert!(matches!(replies[0].result, Ok(Response::Published(_))), "{replies:?}");
+    assert_matches!(replies[0].result, Ok(Response::Published(_)), "{replies:?}");
 }
 
 /// Waits while sending heartbeats, and returns the delivered numbers in order.

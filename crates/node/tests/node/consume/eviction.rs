@@ -4,6 +4,7 @@ mod findings;
 mod neighbors;
 mod tasks;
 
+use std::assert_matches;
 use std::ops::Range;
 
 use mortarmq_admin_api::DeadLetterAction;
@@ -291,7 +292,7 @@ fn seek_to_latest_spares_leases() {
     let delete = AdminOperation::DeleteGroup { topic: "orders".to_owned(), group: "default".to_owned() };
     assert_eq!(queue.admin(delete).err(), Some(ErrorCode::InvalidTopic));
     assert_eq!(queue.seek(SeekTarget::Earliest).err(), Some(ErrorCode::InvalidTopic));
-    assert!(matches!(queue.seek(SeekTarget::Latest), Ok(QueryResponse::Repositioned(moved)) if moved.dropped == 5));
+    assert_matches!(queue.seek(SeekTarget::Latest), Ok(QueryResponse::Repositioned(moved)) if moved.dropped == 5);
     queue.publish(0..7, 0);
     assert_eq!(queue.counters().depth, 9);
 

@@ -6,6 +6,7 @@ use mortarmq_shard::{SettleKind, Times};
 use mortarmq_storage::MemoryDisk;
 use mortarmq_types::TopicIncarnation;
 use mortarmq_util::testing::is_full_search;
+use std::assert_matches;
 
 use crate::support::{
     CONNECTION, Rig, RigOptions, publish, publish_timed, reasons_of, settle, subscribe, trace_of, waits_of,
@@ -140,7 +141,7 @@ fn hot_key_fills_partition() {
     assert_eq!((&*wait.reason, wait.sequence), (expected, Some(1)));
 
     let changed = change_group(&mut rig, "order", "none");
-    assert!(matches!(&changed, QueryResponse::Group(view) if view.waiting[0].reason == "moving"), "{changed:?}");
+    assert_matches!(&changed, QueryResponse::Group(view) if view.waiting[0].reason == "moving");
 }
 
 #[test]

@@ -1,5 +1,6 @@
 //! Members with roles, and the temporary queues that end with them.
 
+use std::assert_matches;
 use std::path::Path;
 
 use mortarmq_admin_api::WorkerName;
@@ -163,7 +164,7 @@ fn repeated_join_resends_leases() {
     assert_eq!(send(&mut rig, join(2, Role::Consumer, 1)).unwrap_err(), ErrorCode::Backpressure);
 
     send(&mut rig, join(1, Role::Sole, 1)).unwrap();
-    assert!(matches!(&rig.take_deliveries()[..], [first, again] if first.delivery_id == again.delivery_id));
+    assert_matches!(&rig.take_deliveries()[..], [first, again] if first.delivery_id == again.delivery_id);
     assert_eq!(send(&mut rig, join(2, Role::Consumer, 1)).unwrap_err(), ErrorCode::ConsumerConflict);
 }
 
@@ -204,7 +205,7 @@ fn views_show_only_consumers() {
     let Ok(QueryResponse::Groups(view)) = reply.result else { panic!("{reply:?}") };
     let group = &view.groups[0];
     assert_eq!((group.stats.consumers, group.members.len()), (1, 1));
-    assert!(matches!(&group.workers[..], [worker] if worker.name.protocol == "amqp" && worker.count == 1));
+    assert_matches!(&group.workers[..], [worker] if worker.name.protocol == "amqp" && worker.count == 1);
 }
 
 #[test]
@@ -222,7 +223,7 @@ fn purge_spares_leases_and_delete_notifies() {
     send(&mut rig, member(1, MemberAction::Cancel)).unwrap();
     send(&mut rig, settle(1, &held, SettleKind::Release)).unwrap();
     assert_eq!(operate(&mut rig, 1, delete(true, false)), Ok(1));
-    assert!(matches!(&rig.pulls[..], [(_, 1, Err(failure))] if failure.code == ErrorCode::UnknownTopic));
+    assert_matches!(&rig.pulls[..], [(_, 1, Err(failure))] if failure.code == ErrorCode::UnknownTopic);
 }
 
 #[test]

@@ -1,5 +1,6 @@
 //! Dead-lettering: checks the contents of the dead-letter topic byte for byte, including across crashes and corruption.
 
+use std::assert_matches;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
@@ -227,7 +228,7 @@ fn p4_a_peek_waits_for_dead_letters_that_are_not_written_yet() {
     assert_eq!(rig.record_reads, before, "there is nothing to read yet");
     rig.catch_up().expect("no crash");
     let found = rig.queries.remove(&99).expect("it is answered").result;
-    assert!(matches!(&found, Ok(QueryResponse::Peek(view)) if view.messages.len() == 1), "{found:?}");
+    assert_matches!(&found, Ok(QueryResponse::Peek(view)) if view.messages.len() == 1);
 }
 
 /// The values of dead letters.

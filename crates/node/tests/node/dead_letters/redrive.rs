@@ -1,5 +1,6 @@
 //! Redrive and purge of dead letters: checks what consumers then receive, including across crashes and corruption.
 
+use std::assert_matches;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
@@ -374,7 +375,7 @@ fn a_second_redrive_of_a_topic_waits_for_the_first_and_a_rate_is_kept() {
     let mut before = 0;
     for half in 1..=5_u64 {
         let refused = rig.admin(AdminOperation::DeadLetters(all(DeadLetterAction::Purge))).expect("no crash").result;
-        assert!(matches!(&refused, Err(failure) if failure.code == ErrorCode::Backpressure), "{refused:?}");
+        assert_matches!(&refused, Err(failure) if failure.code == ErrorCode::Backpressure);
         rig.advance(500).expect("no crash");
         let depth = counters(&mut rig, "orders", "billing")[4];
         assert!(depth <= half * 10 + 1 && depth > before, "half second {half}: {depth} are back");
@@ -451,7 +452,7 @@ fn redrive_rejects_overflow_after_wait_limit() {
     rig.advance(1).expect("no crash");
     let answered = rig.queries.remove(&query).expect("it is done").result;
     let expected = view(600, 41, &[("full", 559)]);
-    assert!(matches!(&answered, Ok(QueryResponse::DeadLetterCounts(found)) if *found == expected), "{answered:?}");
+    assert_matches!(&answered, Ok(QueryResponse::DeadLetterCounts(found)) if *found == expected);
 }
 
 #[test]
@@ -463,7 +464,7 @@ fn a_waiting_redrive_ends_when_its_group_is_deleted() {
     rig.admin(delete).expect("no crash");
     let answered = rig.queries.remove(&query).expect("it is done").result;
     let expected = view(600, 40, &[("group_gone", 560)]);
-    assert!(matches!(&answered, Ok(QueryResponse::DeadLetterCounts(found)) if *found == expected), "{answered:?}");
+    assert_matches!(&answered, Ok(QueryResponse::DeadLetterCounts(found)) if *found == expected);
 }
 
 #[test]
@@ -492,7 +493,7 @@ fn p9_a_topic_that_is_deleted_meanwhile_ends_its_redrive() {
     rig.request(CONNECTION, vec![Request::Delete { name: "orders".to_owned() }]).expect("no crash");
     rig.advance(3000).expect("no crash");
     let answered = rig.queries.remove(&query).expect("it is answered").result;
-    assert!(matches!(&answered, Err(failure) if failure.code == ErrorCode::UnknownTopic), "{answered:?}");
+    assert_matches!(&answered, Err(failure) if failure.code == ErrorCode::UnknownTopic);
 }
 
 #[test]
@@ -761,7 +762,7 @@ fn p5_p8_slow_reads_and_writes_of_dead_letters_change_no_order() {
             }
         }
         let answered = rig.queries.remove(&query).expect("it is done").result;
-        assert!(matches!(&answered, Ok(QueryResponse::DeadLetterCounts(found)) if found.done == 2), "{answered:?}");
+        assert_matches!(&answered, Ok(QueryResponse::DeadLetterCounts(found)) if found.done == 2);
         let at = |number| came.iter().position(|found| *found == number).expect("it came");
         assert!(at(1) < at(2) && at(3) < at(4), "order {order}: {came:?}");
         assert_eq!(rig.node.gauges().unreadable, 0, "order {order}");

@@ -3,6 +3,7 @@
 //! disk states that could result (all of them where feasible, otherwise a seeded sample), and check every result against a model
 //! kept outside the broker.
 
+use std::assert_matches;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
@@ -195,7 +196,7 @@ fn verify(rig: &mut Rig, record: &mut Record) -> Result<(), Crashed> {
             let position = (delivery.partition, delivery.seq);
             record.ack_sent.insert(position);
             let replies = rig.request(connection, vec![settle(1, &delivery, SettleKind::Ack)])?;
-            assert!(matches!(&replies[0].result, Ok(Response::Settled(codes)) if codes[0] == SettleCode::Done));
+            assert_matches!(&replies[0].result, Ok(Response::Settled(codes)) if codes[0] == SettleCode::Done);
             record.ack_confirmed.insert(position);
         }
         rig.advance(3000)?;

@@ -5,6 +5,7 @@ use mortarmq_node::{DiskState, ErrorCode, Failure, Outcome, Query, QueryResponse
 use mortarmq_shard::{SettleCode, SettleKind};
 use mortarmq_storage::MemoryDisk;
 use mortarmq_types::{Cause, ConnectionId, Partition, Seq};
+use std::assert_matches;
 
 use crate::support::{CONNECTION, Rig, RigOptions, number_of, publish, reasons_of, settle, subscribe, trace_of};
 
@@ -173,7 +174,7 @@ fn rule_8_low_disk_reclaims_space() {
     report_disk(&mut rig, LOW);
     assert_eq!(rig.checkpoints, 1, "at once");
     let covered = rig.node.shard().state().commit_index.get();
-    assert!(matches!(rig.releases[..], [(log_index, 0, true)] if log_index >= 3), "{:?} {covered}", rig.releases);
+    assert_matches!(rig.releases[..], [(log_index, 0, true)] if log_index >= 3, "{:?} {covered}", rig.releases);
     rig.declare("next", 1).expect("no crash");
     report_disk(&mut rig, DiskState { free_bytes: 1, ..LOW });
     rig.advance(60_000).expect("no crash");
@@ -199,13 +200,13 @@ fn rule_8_low_disk_reclaims_space() {
     report_disk(&mut rig, FINE);
     rig.releases.clear();
     report_disk(&mut rig, LOW);
-    assert!(matches!(rig.releases.first(), Some((_, 0, true))), "{:?}", rig.releases);
+    assert_matches!(rig.releases.first(), Some((_, 0, true)), "{:?}", rig.releases);
     report_disk(&mut rig, FINE);
     rig.declare("last", 1).expect("no crash");
     rig.releases.clear();
     rig.node.handle_checkpoint_request(rig.now);
     rig.pump().expect("no crash");
-    assert!(matches!(rig.releases[..], [(_, keep, false)] if keep == 1 << 40), "{:?}", rig.releases);
+    assert_matches!(rig.releases[..], [(_, keep, false)] if keep == 1 << 40, "{:?}", rig.releases);
 }
 
 #[test]

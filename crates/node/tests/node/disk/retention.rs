@@ -1,6 +1,7 @@
 //! Retention as seen by a driver: which messages are removed and when, which are kept for whom, that files are really deleted,
 //! and that no power loss around a trim loses retained messages or restores removed ones (P4, P6, P9, P10).
 
+use std::assert_matches;
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 
@@ -44,7 +45,7 @@ fn join(rig: &mut Rig, topic: TopicIncarnation, group: &str, subscription: u16, 
         secret: 1,
     };
     let replies = rig.request(CONNECTION, vec![Request::Subscribe(subscribe)]).expect("no crash");
-    assert!(matches!(replies[0].result, Ok(Response::Subscribed { .. })), "{replies:?}");
+    assert_matches!(replies[0].result, Ok(Response::Subscribed { .. }), "{replies:?}");
 }
 
 /// Advances time while sending heartbeats for `subscriptions`.

@@ -2,6 +2,7 @@
 //! its response (P1, P3). Method: run one script of publishes, retries and checkpoints with a power loss at each operation in
 //! turn; after recovery, resend every key from another producer with a different payload.
 
+use std::assert_matches;
 use std::collections::BTreeMap;
 
 use bytes::{BufMut, BytesMut};
@@ -108,7 +109,7 @@ fn rule_9_key_limit_rejects_only_new_keys() {
     let topic = rig.declare("orders", 1).expect("no crash");
     let values = serde_json::from_str(r#"{"state_entries_max":1000}"#).expect("an object");
     let reply = rig.admin(mortarmq_node::AdminOperation::ChangeDefaults { values }).expect("no crash");
-    assert!(matches!(&reply.result, Ok(QueryResponse::Defaults(view)) if view.defaults["state_entries_max"] == 1000));
+    assert_matches!(&reply.result, Ok(QueryResponse::Defaults(view)) if view.defaults["state_entries_max"] == 1000);
     let keys: Vec<u64> = (0..1001).collect();
     let replies = rig.request(CONNECTION, vec![publish_once(topic, (0, 0), &keys, "x")]).expect("no crash");
     let refused = replies[1000].result.as_ref().expect_err("there is no room");

@@ -2,6 +2,7 @@
 
 use mortarmq_node::{OVERLAP_BYTES, Output, Request};
 use mortarmq_storage::MemoryDisk;
+use std::assert_matches;
 
 use crate::support::{CONNECTION, Rig, RigOptions, publish, run_of, subscribe};
 
@@ -43,5 +44,5 @@ fn pull_finds_the_message_that_was_published_before_it() {
     rig.pump().unwrap();
     rig.advance(1).unwrap();
     rig.catch_up().unwrap();
-    assert!(matches!(rig.pulls[..], [(_, _, Ok(1))]), "{:?}", rig.pulls);
+    assert_matches!(rig.pulls[..], [(_, _, Ok(1))], "{:?}", rig.pulls);
 }

@@ -4,6 +4,7 @@ use bytes::{Bytes, BytesMut};
 use mortarmq_types::ShardId;
 use proptest::prelude::*;
 use raft::eraftpb::{Entry, EntryType, Message, MessageType};
+use std::assert_matches;
 
 use super::{KINDS, PeerBytesError, PeerMessage};
 
@@ -67,7 +68,7 @@ fn a_change_of_members_comes_back_as_one_and_a_build_without_changes_finds_no_le
     assert!(data_bytes as usize > bytes.len());
     // The membership-change bit is set on an entry that is not a change.
     let length = (1_u32 << 31 | 5).to_be_bytes();
-    assert!(matches!(forged(104, &length), Err(PeerBytesError::Refused(_))));
+    assert_matches!(forged(104, &length), Err(PeerBytesError::Refused(_)));
 }
 
 #[test]
@@ -77,7 +78,7 @@ fn p11_a_message_that_is_cut_goes_on_or_was_changed_is_refused() {
         assert!(PeerMessage::decode(whole.slice(..length)).is_err(), "cut at {length}");
     }
     let longer: Bytes = [&whole[..], &[0]].concat().into();
-    assert!(matches!(PeerMessage::decode(longer), Err(PeerBytesError::Length { .. })));
+    assert_matches!(PeerMessage::decode(longer), Err(PeerBytesError::Length { .. }));
     for bit in 0..whole.len() * 8 {
         let mut changed = whole.to_vec();
         changed[bit / 8] ^= 1 << (bit % 8);
@@ -105,8 +106,8 @@ fn p11_what_fits_its_checksum_is_looked_at_all_the_same() {
     assert_eq!(forged(92, &1_u32.to_be_bytes()), Err(PeerBytesError::Pieces), "something is left over");
     assert_eq!(forged(48, &u64::MAX.to_be_bytes()), Err(PeerBytesError::Pieces), "log indexes would wrap");
     assert_eq!(forged(48, &(u64::MAX - 2).to_be_bytes()), Err(PeerBytesError::Pieces), "the last would be the highest");
-    assert!(matches!(forged(16, &[0; 8]), Err(PeerBytesError::Refused(_))), "nobody says it");
-    assert!(matches!(forged(96, &[0; 8]), Err(PeerBytesError::Refused(_))), "an entry of term 0");
+    assert_matches!(forged(16, &[0; 8]), Err(PeerBytesError::Refused(_)), "nobody says it");
+    assert_matches!(forged(96, &[0; 8]), Err(PeerBytesError::Refused(_)), "an entry of term 0");
 }
 
 proptest! {

@@ -6,6 +6,7 @@ use bytes::Bytes;
 use mortarmq_node::{Request, StreamInput};
 use mortarmq_shard::PublishRun;
 use mortarmq_types::{ConnectionId, TopicIncarnation};
+use std::assert_matches;
 use std::time::{Duration, Instant};
 
 const LONG: Duration = Duration::from_secs(20);
@@ -204,7 +205,7 @@ fn both_ends_detect_close() {
     let (last, mut neither) = tokio::sync::oneshot::channel();
     sender.send(Event::Gauges { responder: last });
     for responder in [&mut asked, &mut never, &mut neither] {
-        assert!(matches!(responder.try_recv(), Err(tokio::sync::oneshot::error::TryRecvError::Closed)));
+        assert_matches!(responder.try_recv(), Err(tokio::sync::oneshot::error::TryRecvError::Closed));
     }
 }
 

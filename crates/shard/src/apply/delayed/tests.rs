@@ -14,6 +14,7 @@ use mortarmq_delivery::{Counters, DropReason, Leased, MessageMeta};
 use mortarmq_types::{
     ClusterTime, Epoch, GroupId, KeyHash, MemberId, Partition, ProducerId, ProducerSeq, Seq, TopicIncarnation, WallTime,
 };
+use std::assert_matches;
 
 const TOPIC: TopicIncarnation = TopicIncarnation::new(1);
 const GROUP: GroupId = GroupId::new(1);
@@ -178,7 +179,7 @@ fn p2_a_batch_that_would_have_too_many_wait_is_refused_whole() {
     let full = Refusal::DelayedFull { partition: Partition::ZERO, limit: 3 };
     assert_eq!(bench.publish_batch(&[5, 0, 5, 5, 5]), Outcome::Refused(full));
     assert_eq!((bench.delayed(), bench.counters(GROUP).produced), (0, 0));
-    assert!(matches!(bench.publish_batch(&[5, 0, 5, 5]), Outcome::PublishedBatch(stored) if stored.len() == 4));
+    assert_matches!(bench.publish_batch(&[5, 0, 5, 5]), Outcome::PublishedBatch(stored) if stored.len() == 4);
     assert_eq!(bench.delayed(), 3);
 }
 
@@ -190,9 +191,9 @@ fn rule_9_the_shard_keeps_so_many_delayed_messages_in_all() {
         Command::SetDefaults(Box::new(Defaults { state_entries_max: 2, ..Defaults::BUILD })),
         Command::CreateTopic(CreateTopic { name: "orders".to_owned(), settings }),
     ]);
-    assert!(matches!(bench.publish_batch(&[5, 5]), Outcome::PublishedBatch(_)));
+    assert_matches!(bench.publish_batch(&[5, 5]), Outcome::PublishedBatch(_));
     assert_eq!(bench.publish(0, b"", 5, 0), Outcome::Refused(Refusal::DelayQuota { limit: 2 }));
-    assert!(matches!(bench.publish(0, b"", 0, 0), Outcome::Published(_)));
+    assert_matches!(bench.publish(0, b"", 0, 0), Outcome::Published(_));
     bench.run(&[Command::DeleteTopic { name: "orders".to_owned() }]);
     assert_eq!((bench.shard.state().delayed, bench.next_due()), (0, None));
 }

@@ -10,6 +10,7 @@ use crate::outcome::{Outcome, Refusal, SettleCode};
 use crate::settings::{Setting, SettingsPatch};
 use crate::state::GROUP_PARTITIONS_MAX;
 use mortarmq_types::{Cause, ClusterTime, GroupId, KeyHash, Seq, TopicIncarnation};
+use std::assert_matches;
 
 const DEAD_LETTERS: TopicIncarnation = TopicIncarnation::new(2);
 
@@ -121,7 +122,7 @@ fn p4_p9_a_topic_grows_without_a_step_for_any_group_and_every_group_owes_what_is
         "they count for the catalog's limit all the same"
     );
     let refused = bench.change(change_topic(TOPIC, &[(Setting::Partitions, 1024)]));
-    assert!(matches!(refused, Outcome::Refused(Refusal::CatalogQuota { .. })), "{refused:?}");
+    assert_matches!(refused, Outcome::Refused(Refusal::CatalogQuota { .. }));
     bench.run(&[join("later", MEMBER)]);
     let stored = bench.publish_keyed(1..200);
     let of_later = made(&bench);

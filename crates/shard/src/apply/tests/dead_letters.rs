@@ -11,6 +11,7 @@ use crate::settings::{Setting, SettingsPatch};
 use crate::state::{Group, PARTITIONS_MAX, Topic};
 use mortarmq_delivery::{Counters, Death};
 use mortarmq_types::{Cause, DeliveryId, GroupId, MemberId, Partition, Seq, TopicIncarnation};
+use std::assert_matches;
 
 pub(super) const DEAD_LETTERS: TopicIncarnation = TopicIncarnation::new(2);
 pub(super) const OWN_BOOK: GroupId = GroupId::new(2);
@@ -228,7 +229,7 @@ fn a_dead_letter_topic_is_the_brokers_and_goes_with_its_source() {
     assert_eq!(refused, [Outcome::Refused(Refusal::DeadLetterTopic)]);
     let create = CreateTopic { name: "$dlq.other".to_owned(), settings: SettingsPatch::default() };
     let refused = bench.run(&[Command::CreateTopic(create)]).outcomes;
-    assert!(matches!(&refused[..], [Outcome::Refused(Refusal::Name(_))]), "{refused:?}");
+    assert_matches!(&refused[..], [Outcome::Refused(Refusal::Name(_))], "{refused:?}");
     let deleted = bench.run(&[delete("orders")]);
     for topic in [TOPIC, DEAD_LETTERS] {
         assert!(deleted.effects.contains(&Effect::TopicDeleted(topic)), "its files go too");
@@ -251,19 +252,19 @@ fn p4_no_limit_of_the_catalog_loses_a_dead_message() {
     let mut number = 0;
     while left > 0 {
         let made = bench.run(&[create(number, left.min(1024))]).outcomes;
-        assert!(matches!(made[0], Outcome::TopicDeclared { existed: false, .. }), "{made:?}");
+        assert_matches!(made[0], Outcome::TopicDeclared { existed: false, .. }, "{made:?}");
         left -= left.min(1024);
         number += 1;
     }
     let full = bench.run(&[create(number, 1)]).outcomes;
-    assert!(matches!(full[0], Outcome::Refused(Refusal::CatalogQuota { .. })), "{full:?}");
+    assert_matches!(full[0], Outcome::Refused(Refusal::CatalogQuota { .. }), "{full:?}");
     bench.publish(1..2, b"", b"poison");
     assert_eq!(bench.kill("").1.len(), 1);
     let delete = Command::DeleteTopic { name: "orders".to_owned() };
     bench.run(&[delete]);
     assert_eq!(bench.shard.state().partitions_total, PARTITIONS_MAX - 1);
     let made = bench.run(&[create(number, 1)]).outcomes;
-    assert!(matches!(made[0], Outcome::TopicDeclared { .. }), "its own place is free again: {made:?}");
+    assert_matches!(made[0], Outcome::TopicDeclared { .. }, "its own place is free again: {made:?}");
 }
 
 #[test]
@@ -274,6 +275,6 @@ fn the_book_of_dead_letters_can_be_purged_and_not_deleted() {
     let refused = bench.run(&[Command::DeleteGroup { group: OWN_BOOK }]).outcomes;
     assert_eq!(refused, [Outcome::Refused(Refusal::DeadLetterGroup)]);
     let purged = bench.run(&[Command::PurgeGroup { group: OWN_BOOK }]).outcomes;
-    assert!(matches!(purged[..], [Outcome::Repositioned { dropped: 1, .. }]), "{purged:?}");
+    assert_matches!(purged[..], [Outcome::Repositioned { dropped: 1, .. }], "{purged:?}");
     bench.shard.check();
 }

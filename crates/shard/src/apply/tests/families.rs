@@ -4,6 +4,7 @@ use bytes::{Bytes, BytesMut};
 use mortarmq_types::{
     DeliveryId, GroupId, MemberId, MoveId, Mutant, Partition, Seq, ShardId, TopicIncarnation, mutants,
 };
+use std::assert_matches;
 
 use super::routes::{bind, exchange, keyed, topic};
 use super::{Bench, GROUP, MEMBER, Shard, TOPIC, join, run_to};
@@ -374,7 +375,7 @@ fn prepare_refuses_what_adoption_could_not_take() {
     assert_eq!(prepare(1, &[Command::Restored, topic("A", &[])]), conflict("topic \"a\""));
     assert_eq!(prepare(1, &[topic("c", &[])]), conflict("topic id 0000000000000001"));
     assert_eq!(prepare(1, &[exchange("x", ExchangeType::Direct)]), conflict("exchange \"x\""));
-    assert!(matches!(prepare(0, &[]), Outcome::Refused(Refusal::Move(MoveError::Invalid(_)))), "{GROUP} is not past");
+    assert_matches!(prepare(0, &[]), Outcome::Refused(Refusal::Move(MoveError::Invalid(_))), "{GROUP} is not past");
 
     let wide = (0..64).map(|number| topic(&format!("t{number}"), &[(Setting::Partitions, 1024)]));
     let full = Refusal::CatalogQuota { what: "partitions", limit: PARTITIONS_MAX };
@@ -395,7 +396,7 @@ fn p11_damaged_or_nested_image_is_refused() {
     });
     let mut target = Bench::empty(1, 0);
     for bytes in damaged.chain([source.encode(), image.slice(..image.len() - 1)]) {
-        assert!(matches!(target.prepare(bytes), Outcome::Refused(Refusal::Move(MoveError::Invalid(_)))));
+        assert_matches!(target.prepare(bytes), Outcome::Refused(Refusal::Move(MoveError::Invalid(_))));
         target.step(MoveStep::Close);
     }
     assert_eq!(target.prepare(image), Outcome::Done);
@@ -415,7 +416,7 @@ fn oversized_family_stays_live_until_the_upgrade() {
 
     bench.step(MoveStep::Send(Entity::Topic(TOPIC)));
     let outcome = bench.step(MoveStep::Export(bench.family_of(TOPIC)));
-    assert!(matches!(outcome, Outcome::Refused(Refusal::Move(MoveError::TooLarge(_)))), "{outcome:?}");
+    assert_matches!(outcome, Outcome::Refused(Refusal::Move(MoveError::TooLarge(_))));
     assert_eq!(bench.shard.state().topics.len(), 258);
 
     bench.step(MoveStep::Close);
@@ -478,7 +479,7 @@ fn p3_exchanges_and_schedules_with_equal_ids_stay_apart() {
     source.outcome(route.clone());
     source.move_to(&mut target, TOPIC);
 
-    assert!(matches!(target.outcome(route), Outcome::Routed(Routed { deduplicated: true, .. })));
+    assert_matches!(target.outcome(route), Outcome::Routed(Routed { deduplicated: true, .. }));
     let state = target.shard.state();
     let received = state.catalog.exchanges.iter().map(|found| state.route_counters(found.id).received);
     assert!(received.eq([1, 0]));

@@ -13,6 +13,7 @@ use crate::record::NewRecord;
 use crate::settings::{Setting, SettingsPatch};
 use bytes::BytesMut;
 use mortarmq_types::{Partition, ProducerId, ProducerSeq, TopicIncarnation};
+use std::assert_matches;
 
 const fn record(producer: u64, number: u64, body: &[u8]) -> NewRecord<'_> {
     let (producer_id, producer_seq) = (ProducerId::new(producer), ProducerSeq::new(number));
@@ -175,7 +176,7 @@ fn rule_9_p3_at_the_bound_what_is_new_is_refused_by_name_and_nothing_inside_its_
     assert_eq!(bench.publish_once("11", (0, 0), b"x"), key);
     assert_eq!(bench.publish_once("", (6, 1), b"x"), producer);
     assert_eq!(delayed(&mut bench), Outcome::Refused(Refusal::DelayQuota { limit }));
-    assert!(matches!(bench.publish_all_once(&["6", "12"], None), Err(Refusal::KeyQuota { .. })), "all or nothing");
+    assert_matches!(bench.publish_all_once(&["6", "12"], None), Err(Refusal::KeyQuota { .. }), "all or nothing");
     for number in 1..=5 {
         assert_eq!(bench.publish_once("", (5, number), b"x"), stored(number, true), "nothing was forgotten");
     }
@@ -190,7 +191,7 @@ fn rule_9_p3_at_the_bound_what_is_new_is_refused_by_name_and_nothing_inside_its_
     bench.restored();
     bench.time_ms = 661_000 + 60_000;
     for number in 20..30 {
-        assert!(matches!(bench.publish_once(&number.to_string(), (0, 0), b"x"), Outcome::Published(_)), "{number}");
+        assert_matches!(bench.publish_once(&number.to_string(), (0, 0), b"x"), Outcome::Published(_), "{number}");
     }
     let expired = Refusal::SeqExpired { found: ProducerSeq::new(6) };
     assert_eq!(bench.publish_once("", (5, 6), b"x"), Outcome::Refused(expired), "the producer went first");

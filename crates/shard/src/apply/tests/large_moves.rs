@@ -1,6 +1,7 @@
 //! Moves at apply version 4: the tables travel ahead of the image, and only lease time stops in the pause.
 
 use mortarmq_types::{ClusterTime, CommitIndex, Epoch, MoveId, Partition, WallTime};
+use std::assert_matches;
 
 use super::{Bench, Shard, TOPIC};
 use crate::command::{
@@ -140,7 +141,7 @@ fn p3_copy_with_a_missing_or_repeated_row_is_refused() {
         rows.delayed[0].messages.truncate(delayed);
         assert_eq!(target.import(piece, rows.clone()), Outcome::Done);
         assert_eq!(target.import(Import::default(), rows), Outcome::Refused(MoveError::OutOfOrder.into()));
-        assert!(matches!(target.step(MoveStep::Prepare), Outcome::Refused(Refusal::Move(MoveError::Invalid(_)))));
+        assert_matches!(target.step(MoveStep::Prepare), Outcome::Refused(Refusal::Move(MoveError::Invalid(_))));
 
         target.copy_rows(&source, 1);
         assert_eq!(target.step(MoveStep::Prepare), Outcome::Done);

@@ -9,6 +9,7 @@ use crate::outcome::{Outcome, Refusal, SettleCode};
 use bytes::BytesMut;
 use mortarmq_delivery::{Counters, DropReason, GroupPartition, Leased, MessageMeta};
 use mortarmq_types::{Cause, DeliveryId, GroupId, KeyHash, MemberId, Partition, Seq};
+use std::assert_matches;
 
 const PURGE: Command = Command::PurgeGroup { group: GROUP };
 const DELETE: Command = Command::DeleteGroup { group: GROUP };
@@ -210,7 +211,7 @@ fn a_group_is_deleted_while_its_purge_goes_on_and_its_members_leave() {
     let mut bench = Bench::with_a_backlog();
     let leave = Command::EndMember(EndMember { group: GROUP, member: MEMBER, lost: true });
     assert_eq!(bench.run(&[leave, PURGE]).outcomes[1], moved(0, 100_000));
-    assert!(matches!(bench.run(&[DELETE]).outcomes[..], [Outcome::Repositioned { .. }]));
+    assert_matches!(bench.run(&[DELETE]).outcomes[..], [Outcome::Repositioned { .. }]);
     bench.run(&[]);
     assert_eq!(bench.shard.state().next_due(), None);
 }

@@ -1,5 +1,6 @@
 //! Tests of parents: one set of children, wakes, the retention of results, and ties.
 
+use std::assert_matches;
 use std::collections::BTreeMap;
 
 use mortarmq_delivery::JobState;
@@ -128,19 +129,19 @@ fn drop_round(number: u32) -> SettleKind {
 #[test]
 fn p3_children_start_once_for_as_long_as_the_lease_lives() {
     let mut family = Family::at(6);
-    assert!(matches!(family.start(1, "a"), Outcome::PublishedBatch(_)));
-    assert!(matches!(family.start(3, "b"), Outcome::PublishedBatch(_)));
+    assert_matches!(family.start(1, "a"), Outcome::PublishedBatch(_));
+    assert_matches!(family.start(3, "b"), Outcome::PublishedBatch(_));
     family.history_after(1000 * HOUR_MS);
 
     for (number, name) in [(3, "b"), (1, "a")] {
         assert_eq!(family.start(number, name), Outcome::Settled(vec![SettleCode::Again]));
     }
     family.settle(SettleKind::Release);
-    assert!(matches!(family.start(4, "c"), Outcome::Refused(Refusal::LeaseGone { .. })));
+    assert_matches!(family.start(4, "c"), Outcome::Refused(Refusal::LeaseGone { .. }));
     assert_eq!(family.children(), 4);
 
     family.resume();
-    assert!(matches!(family.start(1, "c"), Outcome::PublishedBatch(_)), "each lease counts from 1");
+    assert_matches!(family.start(1, "c"), Outcome::PublishedBatch(_), "each lease counts from 1");
 }
 
 #[test]

@@ -11,6 +11,7 @@ use crate::snapshot::SnapshotError;
 use bytes::BytesMut;
 use mortarmq_delivery::{Counters, DropReason};
 use mortarmq_types::{Attempt, Cause, DeliveryId, GroupId, KeyHash, MemberId, Partition, Seq};
+use std::assert_matches;
 
 /// The envelope of dead letter `seq`, for message `origin` that failed on `delivery`.
 fn letter(seq: u64, origin: u64, delivery: DeliveryId) -> DeadLetter {
@@ -112,7 +113,7 @@ fn a_second_redrive_waits_until_the_first_is_settled() {
     let died_by = bench.kill_all(1)[0];
     assert_eq!(bench.redrive(vec![letter(1, 1, died_by); 2]).0, [DeadLetterCode::Done, DeadLetterCode::Settled]);
     let moved = bench.run(&[Command::SeekGroup { group: OWN_BOOK, target: SeekTarget::Earliest }]);
-    assert!(matches!(moved.outcomes[0], Outcome::Repositioned { replayed: 1, .. }), "{:?}", moved.outcomes);
+    assert_matches!(moved.outcomes[0], Outcome::Repositioned { replayed: 1, .. }, "{:?}", moved.outcomes);
     assert_eq!(bench.redrive(vec![letter(1, 1, died_by)]).0, [DeadLetterCode::Unsettled], "it waits there");
     let lease = bench.deliver(MEMBER, 1)[0].leases[0];
     assert_eq!(bench.redrive(vec![letter(1, 1, died_by)]).0, [DeadLetterCode::Unsettled], "it is leased there");
@@ -190,7 +191,7 @@ fn each_letter_that_cannot_be_redriven_is_refused_by_name_and_the_others_go() {
     assert_eq!(bench.run(&[drop]).outcomes, [Outcome::Refused(Refusal::UnknownTopic)]);
     let beyond = DropDead { topic: DEAD_LETTERS, partition: Partition::new(1), seqs: Vec::new() };
     let refused = bench.run(&[Command::DropDead(beyond)]).outcomes;
-    assert!(matches!(refused[0], Outcome::Refused(Refusal::UnknownPartition { .. })), "{refused:?}");
+    assert_matches!(refused[0], Outcome::Refused(Refusal::UnknownPartition { .. }), "{refused:?}");
 }
 
 #[test]

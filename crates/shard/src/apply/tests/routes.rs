@@ -2,6 +2,7 @@
 
 use bytes::BytesMut;
 use mortarmq_types::{ProducerId, TopicIncarnation};
+use std::assert_matches;
 
 use super::{Bench, Shard, run, run_to};
 use crate::command::{
@@ -360,7 +361,7 @@ fn unused_priorities_leave_room_for_others() {
     let queues = (0..2000).map(|index| queue(index.to_string(), 255)).chain([queue("plain".into(), 0)]);
     let outcomes = bench.run(&queues.collect::<Vec<_>>()).outcomes;
     assert_eq!(outcomes.iter().position(|outcome| matches!(outcome, Outcome::Refused(_))), Some(PRIORITIES_MAX / 255));
-    assert!(matches!(outcomes[2000], Outcome::TopicDeclared { .. }));
+    assert_matches!(outcomes[2000], Outcome::TopicDeclared { .. });
 
     bench.run(&[bind("0", "")]);
     bench.send_route(NewRoute { priority: 200, ..message(0, 0) });
@@ -483,7 +484,7 @@ fn cost_adds_up_through_alternates() {
 
     let counts = ["one", "other", "third", "x"].map(|source| accepted(source, 7));
     assert_eq!(counts, [7, 7, 7, 2], "no message passes both `one` and `other`");
-    assert!(matches!(bench.run(&[create("missing", "one")]).outcomes[0], Outcome::Refused(_)));
+    assert_matches!(bench.run(&[create("missing", "one")]).outcomes[0], Outcome::Refused(_));
 }
 
 #[test]

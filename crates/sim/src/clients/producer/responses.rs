@@ -16,7 +16,7 @@ impl World {
                 self.confirmed(number, messages[0], published, position);
             }
             Ok(Response::PublishedBatch(all)) if all.len() == messages.len() => {
-                let overlaps = all.windows(2).any(|pair| pair[0].deduplicated && !pair[1].deduplicated);
+                let overlaps = all.array_windows().any(|[this, next]| this.deduplicated && !next.deduplicated);
                 self.tally.reach_times("batch overlapped its window", u64::from(overlaps));
                 for (message, published) in messages.iter().zip(all) {
                     self.confirmed(number, *message, published, position);

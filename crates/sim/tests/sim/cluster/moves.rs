@@ -16,6 +16,7 @@ use mortarmq_shard::{
 };
 use mortarmq_sim::fleet::{Fleet, MoveStage};
 use mortarmq_types::{ConnectionId, Mutant, Partition, Seq, TopicIncarnation};
+use std::assert_matches;
 
 use super::routes::{change, creation};
 use super::shards::{add_clients, assert_catches, publish, two_shards};
@@ -86,7 +87,7 @@ fn has_files(fleet: &Fleet, shard: usize, topic: TopicIncarnation) -> bool {
 }
 
 pub(super) fn assert_aborted(decision: &Decision, expected: &str) {
-    assert!(matches!(decision, Decision::Aborted(reason) if reason.contains(expected)), "{decision:?}");
+    assert_matches!(decision, Decision::Aborted(reason) if reason.contains(expected));
 }
 
 /// Sends a request on a connection of shard 0, and waits for its results.

@@ -4,6 +4,7 @@ use mortarmq_node::{PeerState, Query, QueryResponse, Reply, Request, Response};
 use mortarmq_sim::plan::{Settings, Shape};
 use mortarmq_sim::script::{Load, Script};
 use mortarmq_types::{ConnectionId, TopicIncarnation};
+use std::assert_matches;
 
 use crate::support::{
     add_clients, confirmed_in, followers, idle, isolate_all, loaded, peer_state, set_disk_low, subscribe,
@@ -144,7 +145,7 @@ fn rule_8_low_disk_majority_rejects_only_publishes() {
     assert_eq!(confirmed_in(&mut sim, 1000), 0);
     assert!(sim.reached("STORAGE_HIGH_WATERMARK") > 0);
     let replies = &sim.inbox(connection).replies;
-    assert!(matches!(replies[..], [_, Reply { result: Ok(Response::Deleted { existed: true }), .. }]), "{replies:?}");
+    assert_matches!(replies[..], [_, Reply { result: Ok(Response::Deleted { existed: true }), .. }], "{replies:?}");
     assert_eq!(sim.leader(), Some(leader), "a transfer would not help");
 
     // The leader learns that space is free again, even though nothing is being written.
@@ -244,7 +245,7 @@ fn p12_stalled_leader_sends_no_empty_response() {
 #[test]
 fn p7_stalled_leader_confirms_no_heartbeat() {
     let (mut sim, connection) = ask_stalled_leader(16, || Request::Heartbeat { subscription: 1, leave: false });
-    assert!(matches!(sim.inbox(connection).replies[..], [Reply { result: Ok(Response::Heartbeat), .. }]));
+    assert_matches!(sim.inbox(connection).replies[..], [Reply { result: Ok(Response::Heartbeat), .. }]);
 
     sim.expect_within(2000, |sim| sim.inbox(connection).replies.len() == 2);
     assert!(sim.inbox(connection).replies[1].result.is_err());

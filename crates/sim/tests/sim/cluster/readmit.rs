@@ -7,6 +7,7 @@ use mortarmq_shard::APPLY_VERSION_MAX;
 use mortarmq_sim::plan::{Settings, Shape};
 use mortarmq_sim::script::Script;
 use mortarmq_util::testing::Sample;
+use std::assert_matches;
 
 use super::rebuild::{lose_journal, rebuild};
 use crate::support::{POWER_LOSS, checkpoint, confirmed_in, followers, idle, installed, loaded, node_id, short_log};
@@ -24,7 +25,7 @@ fn readmit(sim: &mut Script, node: usize) {
         let leader = sim.wait_for_leader();
         let id = sim.admin(leader, AdminOperation::Readmit { node: node_id(node) });
         if let Ok(response) = sim.response(id, 4000).result {
-            assert!(matches!(response, QueryResponse::Nodes(_)), "{response:?}");
+            assert_matches!(response, QueryResponse::Nodes(_));
             return;
         }
     }

@@ -1,5 +1,6 @@
 //! Tests of read errors and short writes in checkpoints and in the files they list.
 
+use std::assert_matches;
 use std::path::Path;
 
 use super::{DATA_DIR, checkpoint_file, load, meta, read, record, with_checkpoint};
@@ -47,7 +48,7 @@ fn rule_2_a_write_that_ends_short_makes_no_checkpoint_and_loses_none() {
             disk.short_write_at(operation, bytes);
             writer.checkpoint(&meta(31), b"more").expect_err("a write failed");
             let refused = writer.checkpoint(&meta(31), b"more").expect_err("poisoned");
-            assert!(matches!(refused, CheckpointError::Poisoned), "operation {operation}: {refused}");
+            assert_matches!(refused, CheckpointError::Poisoned, "operation {operation}: {refused}");
             for disk in [disk.after_process_kill(), disk.after_power_loss(operation)] {
                 let found = load(&disk);
                 // If only the directory sync failed, all names and bytes are in place and the new checkpoint may be valid.

@@ -1,5 +1,6 @@
 //! Tests that restoring a checkpoint yields exactly the data it lists.
 
+use std::assert_matches;
 use std::path::Path;
 
 use bytes::Bytes;
@@ -53,7 +54,7 @@ fn what_was_written_behind_a_checkpoint_is_cut_and_written_anew() {
     assert_eq!(records.expect("read").len(), 12);
     assert_eq!(writer.reader().read_ledger(topic, Partition::ZERO, Seq::new(12)).expect("read").len(), 2);
     let skipped = writer.append(&[record(1, 0, 14, 5)]).expect_err("13 is next");
-    assert!(matches!(skipped, AppendError::OutOfOrder { .. }), "{skipped}");
+    assert_matches!(skipped, AppendError::OutOfOrder { .. }, "{skipped}");
     // The replay writes the same bytes, and checksums continue across the truncation point.
     for seq in 13..=20 {
         writer.append(&[record(1, 0, seq, 300), record(2, 0, seq, 10), record(3, 0, seq - 12, 30)]).expect("appended");
@@ -83,7 +84,7 @@ fn only_the_newest_checkpoint_stays_and_what_was_left_aside_goes() {
     writer.checkpoint(&meta(31), b"again").expect("a checkpoint");
     assert_eq!(load(&disk).snapshot, Bytes::from_static(b"again"));
     let refused = writer.checkpoint(&meta(30), b"").expect_err("older");
-    assert!(matches!(refused, CheckpointError::NotNewest { asked: 30, newest: 31 }), "{refused}");
+    assert_matches!(refused, CheckpointError::NotNewest { asked: 30, newest: 31 }, "{refused}");
     assert_eq!(disk.list(&dir).expect("listed"), ["00000000000000000031.checkpoint"]);
     writer.checkpoint(&meta(32), b"").expect("the writer goes on");
 }
@@ -96,7 +97,7 @@ fn rule_4_nothing_is_cut_or_emptied_without_what_rebuilds_it() {
     let files = load(&disk).files;
     let before = files_below(&disk, Path::new(DATA_DIR));
     let refused = open_writer(&disk).reset().expect_err("there is a checkpoint");
-    assert!(matches!(refused, DirectoryError::CheckpointThere { .. }), "{refused}");
+    assert_matches!(refused, DirectoryError::CheckpointThere { .. }, "{refused}");
     assert_eq!(files_below(&disk, Path::new(DATA_DIR)), before);
     let journal = Path::new(DATA_DIR).join("journal");
     for name in disk.list(&journal).expect("listed") {
@@ -104,7 +105,7 @@ fn rule_4_nothing_is_cut_or_emptied_without_what_rebuilds_it() {
     }
     let before = files_below(&disk, Path::new(DATA_DIR));
     let refused = open_writer(&disk).restore(&files).expect_err("no journal");
-    assert!(matches!(refused, CheckpointError::JournalMissing { .. }), "{refused}");
+    assert_matches!(refused, CheckpointError::JournalMissing { .. }, "{refused}");
     assert_eq!(files_below(&disk, Path::new(DATA_DIR)), before);
 }
 
@@ -114,12 +115,12 @@ fn rule_8_a_full_disk_leaves_the_checkpoint_before_and_the_writer_goes_on() {
     writer.append(&[record(1, 0, 13, 300)]).expect("appended");
     disk.set_full(true);
     let full = writer.checkpoint(&meta(31), b"more").expect_err("no room for the record");
-    assert!(matches!(full, CheckpointError::DiskFull { .. }), "{full}");
+    assert_matches!(full, CheckpointError::DiskFull { .. }, "{full}");
     disk.set_full(false);
     writer.flush().expect("flushed");
     disk.set_full(true);
     let full = writer.checkpoint(&meta(31), b"more").expect_err("no room for the checkpoint");
-    assert!(matches!(full, CheckpointError::DiskFull { .. }), "{full}");
+    assert_matches!(full, CheckpointError::DiskFull { .. }, "{full}");
     assert_eq!(load(&disk).meta.log_index, 30);
     disk.set_full(false);
     writer.checkpoint(&meta(31), b"more").expect("a checkpoint");
@@ -146,7 +147,7 @@ fn rule_2_after_a_failed_operation_no_checkpoint_is_made_and_the_next_start_find
         disk.fail_at(operation);
         writer.checkpoint(&meta(31), b"more").expect_err("operation failed");
         let refused = writer.checkpoint(&meta(31), b"more").expect_err("poisoned");
-        assert!(matches!(refused, CheckpointError::Poisoned), "operation {operation}: {refused}");
+        assert_matches!(refused, CheckpointError::Poisoned, "operation {operation}: {refused}");
         // The process restarts on the same machine, then the power fails.
         let restarted = disk.after_process_kill();
         let found = load(&restarted);

@@ -4,6 +4,7 @@ use super::{batch, corrupt, options, overwrite, path, read, recover, written};
 use crate::disk::{Disk, MemoryDisk, SECTOR_BYTES};
 use crate::journal::layout::{BLOCK_BYTES, BatchPosition, Generations, Mark, VERSION, batch_hash, encode_batch};
 use crate::journal::{JournalBatch, JournalError};
+use std::assert_matches;
 
 /// Two files: one block of header each, then batches of one and two blocks in the first, of one block in the second.
 fn two_files() -> (Vec<JournalBatch>, MemoryDisk) {
@@ -187,7 +188,7 @@ fn a_missing_file_is_named() {
         let disk = written(&[batch(1, &[20_000]), batch(2, &[20_000]), batch(3, &[20_000])]);
         disk.remove(&path(number)).expect("removed");
         let error = recover(&disk).err().expect("a file is missing");
-        assert!(matches!(&error, JournalError::Missing { path: found } if *found == path(number)), "{error}");
+        assert_matches!(&error, JournalError::Missing { path: found } if *found == path(number), "{error}");
     }
 }
 
@@ -214,7 +215,7 @@ fn p11_a_sound_file_of_an_unknown_version_is_refused_by_number() {
     header[116..].copy_from_slice(&crc.to_le_bytes());
     overwrite(&disk, 1, 8192 + 24, &header);
     let error = recover(&disk).err().expect("unknown version");
-    assert!(matches!(error, JournalError::UnknownVersion { offset: 8192, found: 2, supported: 1, .. }), "{error}");
+    assert_matches!(error, JournalError::UnknownVersion { offset: 8192, found: 2, supported: 1, .. }, "{error}");
 }
 
 #[test]

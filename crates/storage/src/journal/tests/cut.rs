@@ -1,5 +1,6 @@
 //! Tests of torn batch truncation (`cut.rs`): recovery succeeds even after repeated faults during the truncation.
 
+use std::assert_matches;
 use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::Arc;
@@ -421,7 +422,7 @@ fn p11_verify_notes_a_cut_that_was_begun_and_names_damage_before_it() {
             let is_named = |finding: &crate::Finding| finding.is_damage && finding.offset <= offset;
             assert!(findings.iter().any(is_named), "{ground:?}, byte {offset}: {findings:?}");
             let error = scene.recover(&disk).err().expect("damage stops a start");
-            assert!(matches!(&error, JournalError::Corrupt { path, .. } if *path == cut), "byte {offset}: {error}");
+            assert_matches!(&error, JournalError::Corrupt { path, .. } if *path == cut, "byte {offset}: {error}");
             disk_flip(&disk, &cut, offset);
         }
         scene.check(&disk, &|| format!("{ground:?}"));

@@ -1,5 +1,6 @@
 //! Tests of read errors and short writes: errors are reported, no bad data is returned, and nothing acknowledged is lost.
 
+use std::assert_matches;
 use std::path::Path;
 
 use super::release::{recover_covered, recycled};
@@ -57,7 +58,7 @@ fn p1_a_write_that_ends_short_poisons_the_journal_and_loses_no_acknowledged_batc
             disk.short_write_at(operation, bytes);
             let acknowledged = script.iter().take_while(|batch| journal.append(batch).is_ok()).count();
             assert!(acknowledged < script.len(), "operation {operation} failed and nobody noticed");
-            assert!(matches!(journal.append(&script[0]), Err(JournalError::Poisoned)));
+            assert_matches!(journal.append(&script[0]), Err(JournalError::Poisoned));
             poisoned += 1;
             for disk in [disk.after_process_kill(), disk.after_power_loss(operation)] {
                 let story = format!("operation {operation}, {bytes} bytes");
@@ -81,7 +82,7 @@ fn rule_3_a_write_that_ends_within_its_first_sector_is_torn_also_over_an_older_g
     for bytes in 1..=512 {
         let (disk, mut journal, _) = recycled();
         disk.short_write_at(disk.operations() + 1, bytes);
-        assert!(matches!(journal.append(&batch(4, &[600])), Err(JournalError::Io { .. })), "a write failed");
+        assert_matches!(journal.append(&batch(4, &[600])), Err(JournalError::Io { .. }), "a write failed");
         let disk = disk.after_process_kill();
         let (mut journal, recovered, found) =
             recover_covered(&disk).unwrap_or_else(|error| panic!("{bytes} bytes: {error}"));
@@ -154,5 +155,5 @@ fn p11_a_place_in_a_spare_that_cannot_be_read_is_named() {
     assert!(disk.exists(spare).expect("looked"));
     disk.fail_reads(spare, 100..101).expect("there");
     let error = recover_covered(&disk).err().expect("unreadable");
-    assert!(matches!(&error, JournalError::Unreadable { path, offset: 0, .. } if path == spare), "{error}");
+    assert_matches!(&error, JournalError::Unreadable { path, offset: 0, .. } if path == spare, "{error}");
 }

@@ -1,5 +1,6 @@
 //! Failure rule 8: a full disk is detected before any part of a batch is written, and appends resume once space is free.
 
+use std::assert_matches;
 use std::path::Path;
 
 use super::{DATA_DIR, batch, path, read, recover, written};
@@ -145,8 +146,8 @@ fn rule_2_a_failed_sync_poisons_also_on_a_full_disk() {
     let (disk, mut journal, _) = journal(1);
     disk.fail_at(disk.operations() + 2);
     let error = journal.append(&small(2)).expect_err("the sync failed");
-    assert!(matches!(error, JournalError::Io { doing: "sync", .. }), "{error}");
-    assert!(matches!(journal.append(&small(2)), Err(JournalError::Poisoned)));
+    assert_matches!(error, JournalError::Io { doing: "sync", .. }, "{error}");
+    assert_matches!(journal.append(&small(2)), Err(JournalError::Poisoned));
 }
 
 #[test]
@@ -156,7 +157,7 @@ fn rule_2_a_disk_that_is_full_only_when_the_batch_is_written_poisons() {
     disk.open(&path(1)).and_then(|file| file.set_len(3 * 4096)).expect("cut");
     leave(&disk, 0);
     let error = journal.append(&small(3)).expect_err("the write failed");
-    assert!(matches!(error, JournalError::Io { doing: "write", .. }), "{error}");
+    assert_matches!(error, JournalError::Io { doing: "write", .. }, "{error}");
     disk.set_capacity(None);
-    assert!(matches!(journal.append(&small(3)), Err(JournalError::Poisoned)));
+    assert_matches!(journal.append(&small(3)), Err(JournalError::Poisoned));
 }

@@ -3,6 +3,7 @@
 use super::{batch, options, read, recover_with};
 use crate::disk::MemoryDisk;
 use crate::journal::{Journal, JournalBatch, JournalError, JournalOptions};
+use std::assert_matches;
 
 fn large_steps() -> JournalOptions {
     JournalOptions { file_bytes: 2 << 20, zero_step_bytes: 1 << 20, ..options() }
@@ -76,7 +77,7 @@ fn rule_8_a_batch_that_fits_needs_no_space_for_the_next_step() {
     let (disk, mut journal, batches) = start();
     disk.set_capacity(Some(1400 << 10));
     batches[..5].iter().for_each(|batch| journal.append(batch).expect("it fits into the first step"));
-    assert!(matches!(journal.append(&batches[5]), Err(JournalError::DiskFull { .. })));
+    assert_matches!(journal.append(&batches[5]), Err(JournalError::DiskFull { .. }));
     disk.set_capacity(None);
     batches[5..].iter().for_each(|batch| journal.append(batch).expect("there is space again"));
     assert!(recover_with(&disk.after_power_loss(1), large_steps()).expect("recovered").2 == batches);
@@ -141,7 +142,7 @@ fn p1_a_crash_while_space_is_prepared_loses_no_acknowledged_batch() {
         if acknowledged == batches.len() {
             break;
         }
-        assert!(matches!(journal.prepare(), Err(JournalError::Poisoned)));
+        assert_matches!(journal.prepare(), Err(JournalError::Poisoned));
 
         for disk in (0..3).map(|seed| disk.after_power_loss(seed)).chain([disk.after_process_kill()]) {
             let (mut journal, _, found) = recover_with(&disk, options).expect("recovered");
@@ -159,7 +160,7 @@ fn rule_8_running_out_of_space_while_preparing_is_no_failure() {
     let (disk, mut journal, _) = start_unprepared();
     disk.set_capacity(Some(2 << 20));
 
-    assert!(matches!(journal.prepare(), Err(JournalError::DiskFull { .. })));
+    assert_matches!(journal.prepare(), Err(JournalError::DiskFull { .. }));
     journal.append(&batch(1, &[100])).expect("it fits into the first step");
 }
 
@@ -174,7 +175,7 @@ fn rule_2_space_whose_preparation_failed_holds_batches_after_a_restart() {
         if (0..3).all(|_| journal.prepare().is_ok()) {
             break;
         }
-        assert!(matches!(journal.append(&batches[1]), Err(JournalError::Poisoned)));
+        assert_matches!(journal.append(&batches[1]), Err(JournalError::Poisoned));
 
         let (mut journal, ..) = recover_with(&disk, options).expect("recovered");
         journal.append(&batches[1]).expect("appended");

@@ -1,5 +1,6 @@
 //! Tests of releasing and recycling files; stale data in a recycled file is never mistaken for a batch.
 
+use std::assert_matches;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -77,7 +78,7 @@ fn only_the_oldest_files_go_that_are_covered_and_beyond_what_is_kept() {
         assert_eq!(recovered.hard_state, batches[4].hard_state, "{story}");
         if freed > 0 {
             let error = recover(&disk).err().expect("a checkpoint is missing");
-            assert!(matches!(&error, JournalError::Missing { path: found } if *found == path(1)), "{error}");
+            assert_matches!(&error, JournalError::Missing { path: found } if *found == path(1), "{error}");
         }
     }
 }
@@ -114,7 +115,7 @@ fn the_file_with_the_newest_batch_stays_although_the_next_was_begun() {
 fn rule_4_a_checkpoint_without_its_journal_is_refused() {
     let disk = MemoryDisk::new();
     let error = recover_covered(&disk).err().expect("no journal");
-    assert!(matches!(&error, JournalError::Missing { .. }), "{error}");
+    assert_matches!(&error, JournalError::Missing { .. }, "{error}");
     assert!(names(&disk).is_empty(), "none is begun");
     let (disk, mut journal, _) = files(3);
     journal.release(u64::MAX, 0).expect("released");
@@ -129,7 +130,7 @@ fn rule_3_a_gap_between_files_is_refused_also_with_a_checkpoint() {
     let (disk, _, _) = files(4);
     disk.remove(&path(2)).expect("removed");
     let error = recover_covered(&disk).err().expect("a gap");
-    assert!(matches!(&error, JournalError::Missing { path: found } if *found == path(2)), "{error}");
+    assert_matches!(&error, JournalError::Missing { path: found } if *found == path(2), "{error}");
 }
 
 #[test]
@@ -405,9 +406,9 @@ fn rule_2_a_failure_in_release_or_reuse_poisons_the_journal() {
         let Ok((mut journal, ..)) = recover(&disk) else { continue };
         let (acknowledged, released, played) = play(&mut journal, &steps, 1);
         assert!(played.is_err(), "operation {operation} fails and nobody notices");
-        assert!(matches!(journal.append(&full(99)), Err(JournalError::Poisoned)));
-        assert!(matches!(journal.release(0, 0), Err(JournalError::Poisoned)));
-        assert!(matches!(journal.drop_spares(0), Err(JournalError::Poisoned)));
+        assert_matches!(journal.append(&full(99)), Err(JournalError::Poisoned));
+        assert_matches!(journal.release(0, 0), Err(JournalError::Poisoned));
+        assert_matches!(journal.drop_spares(0), Err(JournalError::Poisoned));
         let story = format!("operation {operation} failed");
         let restarted = disk.after_process_kill();
         let (_, there) = check(&restarted, &steps, (acknowledged, released), &story);

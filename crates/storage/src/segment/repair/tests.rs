@@ -1,6 +1,7 @@
 //! Goal: any damage to a partition's files is repaired exactly from a peer's bytes, and nothing else is ever written.
 //! Method: write two identical data directories, corrupt one at every offset, and repair it from the other.
 
+use std::assert_matches;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -153,7 +154,7 @@ fn p11_bytes_that_are_damaged_cut_or_of_another_place_are_refused() {
                 }
                 if all(&disk) != before {
                     // An intact part was enough for the repair.
-                    assert!(matches!(range, DamagedRange::Ledger { .. }), "{range:?} at {at}");
+                    assert_matches!(range, DamagedRange::Ledger { .. }, "{range:?} at {at}");
                     assert_eq!(content(&disk, &ledger)[56..60], [7; 4]);
                     file.write_all_at(&[0xFF; 4], 32 + 24).expect("no crash");
                 }
@@ -161,7 +162,7 @@ fn p11_bytes_that_are_damaged_cut_or_of_another_place_are_refused() {
         }
     }
     assert!(refused > 150, "{refused}");
-    assert!(matches!(writer.repair(&of_record(1), &given(of_record(2))), Ok(RepairOutcome::Refused { .. })));
+    assert_matches!(writer.repair(&of_record(1), &given(of_record(2))), Ok(RepairOutcome::Refused { .. }));
     assert_eq!(
         writer.repair(&of_record(1), &given(of_record(1))).expect("no crash"),
         RepairOutcome::Repaired { bytes: 44 + 25 + 24 }
@@ -228,6 +229,6 @@ fn a_record_that_ends_after_its_segment_is_repaired_although_its_checksums_match
     let forged = [&header.encode(TOPIC, Partition::ZERO)[..], &longer].concat();
     disk.open(&path).and_then(|file| file.write_all_at(&forged, offset as u64)).expect("no crash");
 
-    assert!(matches!(repair(&mut writer, &from, of_record(RECORDS)), RepairOutcome::Repaired { .. }));
+    assert_matches!(repair(&mut writer, &from, of_record(RECORDS)), RepairOutcome::Repaired { .. });
     assert!(content(&disk, &path).starts_with(&before));
 }

@@ -1,6 +1,7 @@
 //! Tests of read errors and short writes: intact data is served, and damage is reported.
 
 use mortarmq_types::Seq;
+use std::assert_matches;
 
 use super::{
     AppendError, CheckpointMeta, Disk, FlushError, LedgerRecord, MemoryDisk, PARTITION, Partition, Path, ReadError,
@@ -92,9 +93,9 @@ fn rule_2_a_write_that_ends_short_shows_no_record_and_the_writer_takes_nothing_m
             writer.flush().expect("flushed");
             writer.append(&[record(2, 100), record(3, 100)]).expect("appended");
             disk.short_write_at(operation, bytes);
-            assert!(matches!(writer.flush(), Err(FlushError::Io { .. })), "{bytes} bytes at {operation}");
+            assert_matches!(writer.flush(), Err(FlushError::Io { .. }), "{bytes} bytes at {operation}");
             assert_eq!(seqs(&read(&writer.reader(), 1, 9, usize::MAX).expect("read")), [1], "{bytes} at {operation}");
-            assert!(matches!(writer.append(&[record(4, 1)]), Err(AppendError::Poisoned)));
+            assert_matches!(writer.append(&[record(4, 1)]), Err(AppendError::Poisoned));
             let left = disk.list(Path::new("data/topics/00000000000000a1/3")).expect("listed");
             assert_eq!(left.len(), 2);
             (failed, operation) = (failed + 1, operation + 1);
@@ -152,7 +153,7 @@ fn rule_2_forgotten_writeback_error_fails_flush() {
     evict_files(&mut writer);
 
     writer.append(&[record(3, 2048)]).expect("appended");
-    assert!(matches!(writer.flush(), Err(FlushError::Io { doing: "sync", .. })));
+    assert_matches!(writer.flush(), Err(FlushError::Io { doing: "sync", .. }));
 }
 
 #[test]

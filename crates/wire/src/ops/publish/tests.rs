@@ -2,6 +2,7 @@
 
 use bytes::BytesMut;
 use mortarmq_types::{Partition, Position, ProducerId, ProducerSeq, Seq};
+use std::assert_matches;
 
 use super::{Publish, PublishOk, PublishOptions};
 use crate::body::RecordBody;
@@ -60,9 +61,9 @@ fn empty_idempotency_key_is_malformed_both_ways() {
         options: PublishOptions { idempotency_key: Some(b""), ..PublishOptions::default() },
     };
     let mut out = BytesMut::from(b"before".as_slice());
-    assert!(matches!(publish.encode(&mut out), Err(EncodeError::Empty { .. })));
+    assert_matches!(publish.encode(&mut out), Err(EncodeError::Empty { .. }));
     publish.options.idempotency_key = Some(&[b'i'; 256]);
-    assert!(matches!(publish.encode(&mut out), Err(EncodeError::TooLarge { .. })));
+    assert_matches!(publish.encode(&mut out), Err(EncodeError::TooLarge { .. }));
     assert_eq!(out, b"before".as_slice());
     publish.options.idempotency_key = Some(&[b'i'; 255]);
     assert_eq!(publish.encode(&mut out), Ok(()));
