@@ -193,10 +193,13 @@ pub(crate) fn regex_format() -> impl Fn(&str) -> bool + Send + Sync + 'static {
 
 /// Returns the number of capturing groups, or the reason why the engine cannot run a pattern at any size.
 fn count_groups(source: &str) -> Result<usize, String> {
-    let translated = jsonschema_regex::to_rust_regex(source).ok();
+    let translated = jsonschema_regex::to_standard_regex(source).ok();
+    if let Some(Ok(parsed)) = translated.as_deref().map(regex_syntax::parse) {
+        return Ok(parsed.properties().explicit_captures_len());
+    }
 
-    Err(match regex_syntax::parse(translated.as_deref().unwrap_or(source)) {
-        Ok(parsed) if translated.is_some() => return Ok(parsed.properties().explicit_captures_len()),
+    // The translation rewrites a back-reference, so only the source shows that cause.
+    Err(match regex_syntax::parse(source) {
         Err(regex_syntax::Error::Parse(error)) => match error.kind() {
             ErrorKind::UnsupportedLookAround => "uses look-around, which is not supported".to_owned(),
             kind if *kind == ErrorKind::UnsupportedBackreference || source.contains(r"\k<") => {

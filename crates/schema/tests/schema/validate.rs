@@ -81,17 +81,14 @@ fn payload_may_nest_256_levels() {
 }
 
 #[test]
-fn doubling_across_payload_levels_runs_out_of_budget() {
+fn doubling_across_payload_levels_fits_in_the_budget() {
     let payload = nested("[", "1", "]", 100);
     let double = |next: Value| json!({"allOf": [{"items": next}, {"contains": next}]});
-    assert_refused(
-        compiled(&chain(100, double, json!({"type": "integer"}))).validate(payload.as_bytes()),
-        "too costly",
-    );
-    // An exhausted validation fails its subschemas, which `not` must not turn into an acceptance.
-    let mut negated = chain(100, double, json!({"type": "integer"}));
-    negated["not"] = json!({"$ref": negated.as_object_mut().unwrap().remove("$ref")});
-    assert_refused(compiled(&negated).validate(payload.as_bytes()), "too costly");
+    let mut doubling = chain(100, double, json!({"type": "integer"}));
+    assert_eq!(compiled(&doubling).validate(payload.as_bytes()), Ok(()));
+    assert_refused(compiled(&doubling).validate(nested("[", "null", "]", 100).as_bytes()), "schema: ");
+    doubling["not"] = json!({"$ref": doubling.as_object_mut().unwrap().remove("$ref")});
+    assert_refused(compiled(&doubling).validate(payload.as_bytes()), "'not'");
 
     let mut recursive = double(json!({"$ref": "#"}));
     recursive["maxItems"] = json!(1);
@@ -100,6 +97,17 @@ fn doubling_across_payload_levels_runs_out_of_budget() {
     assert_refused(schema.validate(format!("[{payload},1]").as_bytes()), "schema: ");
     let wide = chain(9, |next| json!({"allOf": [next, next]}), json!({"type": "array", "items": {"$ref": "#"}}));
     assert_refused(compiled(&wide).validate(payload.as_bytes()), "schema: ");
+}
+
+/// An exhausted validation fails its subschemas, which `not` must not turn into an acceptance.
+#[test]
+fn repeated_reads_run_out_of_budget_even_under_not() {
+    let payload = json!(["a".repeat(100_000)]).to_string();
+    let reads =
+        |count| json!({"allOf": Vec::from_iter((1..=count).map(|least| json!({"items": {"minLength": least}})))});
+    assert_eq!(compiled(&reads(10)).validate(payload.as_bytes()), Ok(()));
+    assert_refused(compiled(&reads(200)).validate(payload.as_bytes()), "too costly");
+    assert_refused(compiled(&json!({"not": reads(200)})).validate(payload.as_bytes()), "too costly");
 }
 
 #[test]
