@@ -11,8 +11,6 @@ ROOT = Path(__file__).parents[2]
 # docs/reference/clients.md lists the versions that the stacks test.
 PYTHON = "3.15.1"
 OLDEST_NODE, NEWEST_NODE = "26.1.0", "26.10.0"
-# The oldest supported release that conda-forge has.
-EARLY_NODE = OLDEST_NODE
 
 _STACKS = Path(os.environ["target"], "stacks")  # noqa: SIM112
 

@@ -6,16 +6,7 @@ import subprocess
 
 import pytest
 
-from installs import (
-    EARLY_NODE,
-    NEWEST_NODE,
-    OLDEST_NODE,
-    PYTHON,
-    ROOT,
-    install_once,
-    python_with,
-    runtime,
-)
+from installs import NEWEST_NODE, OLDEST_NODE, PYTHON, ROOT, install_once, python_with, runtime
 
 # The default run has this Django too, but uses `django.tasks` instead of the backport.
 DJANGO, BACKPORT = "6.1.4", "0.12.0"
@@ -44,7 +35,7 @@ def test_nodejs(version):
     assert subprocess.run(script, shell=True, cwd=ROOT / "clients/typescript", env=variables).returncode == 0
 
 
-def test_early_nodejs_runs_a_job(node, start, tmp_path):
+def test_oldest_nodejs_runs_a_job(node, start, tmp_path):
     (tmp_path / "node_modules").mkdir()
     (tmp_path / "node_modules/mortarmq").symlink_to(ROOT / "clients/typescript")
     (tmp_path / "shop.mjs").write_text("""
@@ -55,7 +46,7 @@ export const double = app.task("double", { timeoutMs: 60_000 }, async ({ number 
     program = 'import { double } from "./shop.mjs"; console.log(await (await double.enqueue({ number: 21 })).result());'
     (tmp_path / "main.mjs").write_text(program)
 
-    nodejs = runtime(f"nodejs={EARLY_NODE}") / "node"
+    nodejs = runtime(f"nodejs={OLDEST_NODE}") / "node"
     command = json.loads((ROOT / "clients/typescript/package.json").read_text())["bin"]["mortarmq-worker"]
     worker = start(nodejs, ROOT / "clients/typescript" / command, "shop.mjs")
     main = start(nodejs, "main.mjs")
@@ -97,7 +88,7 @@ def test_reference_lists_the_tested_versions():
 
     tested = {
         "Python": [PYTHON],
-        "Node.js": (EARLY_NODE, OLDEST_NODE, NEWEST_NODE),
+        "Node.js": (OLDEST_NODE, NEWEST_NODE),
         "Django": [DJANGO],
         "`django-tasks`": [BACKPORT],
     }
