@@ -120,7 +120,8 @@ class Backend(BaseTaskBackend):
 
     def check(self, **kwargs: Any) -> list[checks.CheckMessage]:
         messages = list(super().check(**kwargs))
-        if not _transactions.is_installed():
+        # Django and an installed backport each check an instance of their own, and one warning is enough.
+        if self in task_backends.all() and not _transactions.is_installed():
             problem = f"The backend {self.alias!r} of TASKS cannot enqueue inside a transaction without its table."
             messages.append(checks.Warning(problem, f"To create it, {_transactions.INSTALL}.", id="mortarmq.W001"))
         return messages
