@@ -29,7 +29,8 @@ def pytest_configure(config):
     # Many tests point an app at a stub, a proxy or a closed port.
     os.environ["MORTARMQ_TEST_REAL_BROKER"] = "1"
     if config.getoption("uvloop"):
-        asyncio.set_event_loop_policy(uvloop.EventLoopPolicy())
+        # Event loop policies are deprecated. The second name is the one that `asyncio.run` calls.
+        asyncio.new_event_loop = asyncio.events.new_event_loop = uvloop.new_event_loop
 
 
 def pytest_collection_modifyitems(config, items):

@@ -36,7 +36,7 @@ def work(handler, **options):
     else:
         Worker(Client(), topic, handler, **options).run(until_empty=True)
 """
-USE_UVLOOP = "import uvloop; asyncio.set_event_loop_policy(uvloop.EventLoopPolicy())\n"
+USE_UVLOOP = "import uvloop; asyncio.new_event_loop = asyncio.events.new_event_loop = uvloop.new_event_loop\n"
 
 
 @pytest.fixture
