@@ -11,6 +11,9 @@ import { broker, client, serve, until } from "./support.js";
 export const PACKAGE = join(import.meta.dirname, "../");
 export const COMMAND = join(PACKAGE, "dist/command/main.js");
 
+/** The options of a test that uses `Temporal`, which is optional in a build of Node.js. */
+export const NEEDS_TEMPORAL = { skip: !globalThis.Temporal && "this build of Node.js has no Temporal" };
+
 let names = 0;
 
 export function newName() {

@@ -9,7 +9,7 @@ import { runInNewContext } from "node:vm";
 
 import { App, JobFailedError, Reject } from "mortarmq/tasks";
 
-import { fail, gate, newApp, newLogger, newName, proxied, work } from "./support-tasks.js";
+import { fail, gate, NEEDS_TEMPORAL, newApp, newLogger, newName, proxied, work } from "./support-tasks.js";
 import { broker, client, downUrl, until } from "./support.js";
 
 const HOUR_MS = 3_600_000;
@@ -113,7 +113,7 @@ test("a direct call waits for stored jobs too", async () => {
   assert.deepEqual([first, second, third.name], [1, 3, "ResultTimeoutError"]);
 });
 
-test("a step is not replayed for another page whose input is a Temporal value", async (t) => {
+test("a step is not replayed for another page whose input is a Temporal value", NEEDS_TEMPORAL, async (t) => {
   const { app } = newApp();
   const task = app.task(newName(), async (_input, { step }) => {
     for (let page = (await step.load("page")) ?? 0; page < 2; page++) {
@@ -130,6 +130,15 @@ test("a step is not replayed for another page whose input is a Temporal value", 
   );
 });
 
+test("a step refuses a Temporal value as a time or a result", NEEDS_TEMPORAL, async (t) => {
+  const mistakes = [
+    [(step) => step.sleep("a", Temporal.Duration.from("PT1H")), /delayMs must be a number/],
+    [(step) => step.sleepUntil("a", Temporal.Now.instant()), /must be a valid Date/],
+    [(step) => step.run("a", () => Temporal.Now.instant()), /cannot represent the Instant/],
+  ];
+  for (const [handler, expected] of mistakes) await assert.rejects(callDirectly(t, handler), expected);
+});
+
 test("a mistake in a step fails at once", async (t) => {
   const one = () => 1;
   const mistakes = [
@@ -139,9 +148,6 @@ test("a mistake in a step fails at once", async (t) => {
     [(step) => step.run("a", () => new Date()), Reject],
     [(step) => step.run("a", one).then(() => step.save("a", 1)), /twice/],
     [(step) => step.sleep("a", "1h"), /delayMs must be a number/],
-    [(step) => step.sleep("a", Temporal.Duration.from("PT1H")), /delayMs must be a number/],
-    [(step) => step.sleepUntil("a", Temporal.Now.instant()), /must be a valid Date/],
-    [(step) => step.run("a", () => Temporal.Now.instant()), /cannot represent the Instant/],
     [(step) => step.loop("a", one, 0), /its state, and then a function/],
     [(step) => step.loop("a", 0, () => new Date()), /"a" cannot be saved/],
     [(step) => step.load("a", 0), /default/],

@@ -6,7 +6,7 @@ import { Publish } from "mortarmq";
 import { App, Postpone, Reject, Retry } from "mortarmq/tasks";
 import { z } from "zod";
 
-import { fail, newLogger, newName, work } from "./support-tasks.js";
+import { fail, NEEDS_TEMPORAL, newLogger, newName, work } from "./support-tasks.js";
 import { client } from "./support.js";
 
 /** An app with one task, and a quiet `drain`. */
@@ -91,13 +91,13 @@ test("JSON changes no input", async () => {
   for (const value of [new Date(), new Map(), new (class Point {})(), NaN, 1n, fail, [undefined], "\ud800", circular]) {
     await assert.rejects(task.enqueue({ value }), { name: "TypeError", message: /input\.value|circular/ });
   }
+  await assert.rejects(task.enqueue({ id: JSON.rawJSON("1") }), /the result of JSON\.rawJSON in input\.id/);
 });
 
-test("a Temporal value or raw JSON is refused, unless a schema restores it", async () => {
+test("a Temporal value is refused, unless a schema restores it", NEEDS_TEMPORAL, async () => {
   const at = Temporal.Instant.from("2030-01-02T03:04:05.000000006Z");
   const { task } = define({}, fail);
   await assert.rejects(task.enqueue({ at }), /JSON cannot represent the Instant in input\.at/);
-  await assert.rejects(task.enqueue({ id: JSON.rawJSON("1") }), /the result of JSON\.rawJSON in input\.id/);
   await assert.rejects(task.enqueue(1, { runAt: at }), /runAt must be a valid Date/);
   await assert.rejects(task.enqueue(1, { delayMs: Temporal.Duration.from("PT1H") }), /Duration/);
 
