@@ -1,6 +1,7 @@
 """The errors of steps, and steps beside transactions, as far as only Python has them."""
 
 import asyncio
+import atexit
 import contextvars
 import dataclasses
 import json
@@ -112,12 +113,17 @@ def test_no_fallback_hides_an_attribute_that_was_not_saved(app, attribute, use):
     assert f"'fail' cannot be restored (its attribute {attribute}" in status["last_error"]
 
 
+DECLINED = HTTPError("http://localhost", 402, "declined", {}, BytesIO())
+# It warns at exit if its body is still open.
+atexit.register(DECLINED.close)
+
+
 @pytest.mark.parametrize(
     ("error", "attribute"),
     [
         (subprocess.CalledProcessError(1, "ls", bytes(100_000)), "output"),
         (IntegrityError("INSERT", {"id": object()}, ValueError()), "params"),
-        (HTTPError("http://localhost", 402, "declined", {}, BytesIO()), "read"),
+        (DECLINED, "read"),
     ],
     ids=["missing", "default of the class", "delegated"],
 )
