@@ -21,7 +21,6 @@ use crate::cluster::peers::{PeerEndpoint, Peers, nodes_file};
 use crate::config::Config;
 use crate::disk::recovery::{RecoverySummary, node_config};
 use crate::disk::space_watch;
-use crate::host::allocator::release_unused_memory;
 use crate::host::open_files::{Permits, permits};
 use crate::runtime::event::Event;
 use crate::runtime::host_loop::HostEvent;
@@ -331,7 +330,8 @@ fn watch_disk(
     let thread = threads::spawn("disk", move || {
         space_watch::watch(&health.disk_space, &ended, || {
             health.sample();
-            release_unused_memory();
+            // The allocator returns the memory of a past burst only during later allocations, which an idle node lacks.
+            mimalloc::collect(false);
         });
     });
     Ok((watch, thread.map_err(StartError::Thread)?))

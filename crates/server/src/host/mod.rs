@@ -1,6 +1,5 @@
 //! Operating system queries: resource usage, file systems, file limits, ports and random numbers.
 
-pub(crate) mod allocator;
 pub(crate) mod file_system;
 pub(crate) mod machine;
 pub(crate) mod open_files;
