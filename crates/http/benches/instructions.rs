@@ -38,8 +38,8 @@ fn prepare(target: &str, body: &'static [u8]) -> (Shortcut, Vec<Request<Body>>) 
 }
 
 #[library_benchmark(setup = prepare)]
-#[bench::publish(args = ("/v1/topics/orders/produce", &[b'7'; 256]), config = limit(2_267_452))]
-#[bench::ack(args = ("/v1/topics/orders/ack?receipt_handle=0:0:1", br#"{"result":42}"#), config = limit(2_683_390))]
+#[bench::publish(args = ("/v1/topics/orders/produce", &[b'7'; 256]), config = limit(2_076_936))]
+#[bench::ack(args = ("/v1/topics/orders/ack?receipt_handle=0:0:1", br#"{"result":42}"#), config = limit(2_309_453))]
 fn respond((shortcut, requests): (Shortcut, Vec<Request<Body>>)) -> Shortcut {
     let extensions = Extensions::new();
     for request in requests {

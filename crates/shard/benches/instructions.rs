@@ -182,29 +182,29 @@ fn applied((mut leader, bytes): (Leader, Bytes)) -> (Leader, Applied) {
 }
 
 #[library_benchmark]
-#[bench::without_keys(args = (publishes(false)), config = limit(138_412))]
-#[bench::with_keys(args = (publishes(true)), config = limit(138_173))]
+#[bench::without_keys(args = (publishes(false)), config = limit(144_158))]
+#[bench::with_keys(args = (publishes(true)), config = limit(144_165))]
 fn apply_64_publishes(given: (Leader, Bytes)) -> (Leader, Applied) {
     applied(given)
 }
 
 #[library_benchmark]
-#[bench::without_keys(args = (deliveries(false)), config = limit(124_059))]
-#[bench::with_keys(args = (deliveries(true)), config = limit(411_137))]
+#[bench::without_keys(args = (deliveries(false)), config = limit(124_309))]
+#[bench::with_keys(args = (deliveries(true)), config = limit(405_571))]
 fn apply_deliver_of_64(given: (Leader, Bytes)) -> (Leader, Applied) {
     applied(given)
 }
 
 #[library_benchmark]
-#[bench::in_ranges(args = (settles(false, true)), config = limit(142_829))]
-#[bench::one_by_one(args = (settles(false, false)), config = limit(236_185))]
-#[bench::with_keys(args = (settles(true, false)), config = limit(389_425))]
+#[bench::in_ranges(args = (settles(false, true)), config = limit(147_676))]
+#[bench::one_by_one(args = (settles(false, false)), config = limit(237_106))]
+#[bench::with_keys(args = (settles(true, false)), config = limit(391_232))]
 fn apply_settle_of_64(given: (Leader, Bytes)) -> (Leader, Applied) {
     applied(given)
 }
 
 #[library_benchmark]
-#[bench::without_keys(args = (Leader::warm(false)), config = limit(110_681))]
+#[bench::without_keys(args = (Leader::warm(false)), config = limit(114_403))]
 fn build_batch_of_64_publishes(mut leader: Leader) -> (Leader, Bytes) {
     leader.publish(false);
     let bytes = leader.close();

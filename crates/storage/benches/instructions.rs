@@ -80,8 +80,8 @@ fn records(round: u64) -> Vec<SegmentRecord> {
 }
 
 #[library_benchmark]
-#[bench::one_message(args = (journal(350)), config = limit(6_211))]
-#[bench::of_64_messages(args = (journal(64 * 350)), config = limit(49_814))]
+#[bench::one_message(args = (journal(350)), config = limit(6_198))]
+#[bench::of_64_messages(args = (journal(64 * 350)), config = limit(49_737))]
 fn append_journal_batch(
     (folder, mut journal, batch): (TempDir, Journal, JournalBatch),
 ) -> (TempDir, Journal, JournalBatch) {
@@ -90,7 +90,7 @@ fn append_journal_batch(
 }
 
 #[library_benchmark]
-#[bench::four_partitions(args = (segments()), config = limit(62_495))]
+#[bench::four_partitions(args = (segments()), config = limit(61_850))]
 fn append_64_segment_records(
     (folder, mut writer, records): (TempDir, SegmentWriter, Vec<SegmentRecord>),
 ) -> (TempDir, SegmentWriter, Vec<SegmentRecord>) {

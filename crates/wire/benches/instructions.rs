@@ -157,29 +157,39 @@ fn seen(op: u8, payload: &[u8]) -> u64 {
     }
 }
 
+fn received(op: u8, payload: &[u8]) -> u64 {
+    match ServerFrame::decode(op, payload) {
+        Ok(ServerFrame::Message(message)) => message.body.value().len() as u64,
+        other => panic!("{other:?}"),
+    }
+}
+
 #[library_benchmark]
-#[bench::publish(args = (to_encode()), config = limit(25_964))]
+#[bench::publish(args = (to_encode()), config = limit(25_762))]
 fn encode_100_publishes((body, out): (BytesMut, BytesMut)) -> (BytesMut, BytesMut) {
     let out = encode_each(black_box(&body), out, encode_publish);
     black_box((body, out))
 }
 
 #[library_benchmark]
-#[bench::message(args = (to_encode()), config = limit(29_502))]
+#[bench::message(args = (to_encode()), config = limit(29_504))]
 fn encode_100_messages((body, out): (BytesMut, BytesMut)) -> (BytesMut, BytesMut) {
     let out = encode_each(black_box(&body), out, encode_message);
     black_box((body, out))
 }
 
 #[library_benchmark]
-#[bench::answers(args = (BytesMut::with_capacity(1 << 20)), config = limit(11_012))]
+#[bench::answers(args = (BytesMut::with_capacity(1 << 20)), config = limit(9_626))]
 fn encode_100_publish_oks(mut out: BytesMut) -> BytesMut {
-    (1..=FRAMES).for_each(|number| encode_publish_ok(black_box(number), &mut out));
+    // A closure's symbol would contain this function's name, at which callgrind toggles its counting.
+    for number in 1..=FRAMES {
+        encode_publish_ok(black_box(number), &mut out);
+    }
     black_box(out)
 }
 
 #[library_benchmark]
-#[bench::settle_ok(args = (BytesMut::with_capacity(1 << 20)), config = limit(2_800))]
+#[bench::settle_ok(args = (BytesMut::with_capacity(1 << 20)), config = limit(2_306))]
 fn encode_settle_ok_of_100(mut out: BytesMut) -> BytesMut {
     let codes = black_box([ItemCode::OK; FRAMES as usize]);
     SettleOk { codes: List::from(&codes[..]), position: POSITION }.encode(&mut out).expect("it fits");
@@ -187,33 +197,30 @@ fn encode_settle_ok_of_100(mut out: BytesMut) -> BytesMut {
 }
 
 #[library_benchmark]
-#[bench::publish(args = (publishes()), config = limit(21_250))]
+#[bench::publish(args = (publishes()), config = limit(21_249))]
 fn decode_100_publishes(input: BytesMut) -> (BytesMut, u64) {
     let sum = decode_each(black_box(&input), seen);
     black_box((input, sum))
 }
 
 #[library_benchmark]
-#[bench::batch(args = (batch()), config = limit(25_564))]
+#[bench::batch(args = (batch()), config = limit(25_562))]
 fn decode_batch_of_100(input: BytesMut) -> (BytesMut, u64) {
     let sum = decode_each(black_box(&input), seen);
     black_box((input, sum))
 }
 
 #[library_benchmark]
-#[bench::settle(args = (settle()), config = limit(9_283))]
+#[bench::settle(args = (settle()), config = limit(9_080))]
 fn decode_settle_of_100(input: BytesMut) -> (BytesMut, u64) {
     let sum = decode_each(black_box(&input), seen);
     black_box((input, sum))
 }
 
 #[library_benchmark]
-#[bench::message(args = (messages()), config = limit(24_333))]
+#[bench::message(args = (messages()), config = limit(27_034))]
 fn decode_100_messages(input: BytesMut) -> (BytesMut, u64) {
-    let sum = decode_each(black_box(&input), |op, payload| match ServerFrame::decode(op, payload) {
-        Ok(ServerFrame::Message(message)) => message.body.value().len() as u64,
-        other => panic!("{other:?}"),
-    });
+    let sum = decode_each(black_box(&input), received);
     black_box((input, sum))
 }
 
