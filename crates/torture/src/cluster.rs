@@ -85,6 +85,10 @@ impl Cluster {
             cluster.wait_until_ready(id)?;
         }
         cluster.leader()?;
+        if ground.starts_old {
+            // A cluster is founded at a lower `apply_version`, and users upgrade one that has reached its release's.
+            cluster.until_upgraded()?;
+        }
         Ok(cluster)
     }
 
