@@ -12,6 +12,7 @@ import time
 from concurrent.futures import FIRST_COMPLETED, Future, ThreadPoolExecutor, wait
 from contextlib import closing, suppress
 from datetime import timedelta
+from decimal import Decimal
 from http import HTTPStatus
 from io import BytesIO
 from urllib.error import HTTPError
@@ -90,6 +91,27 @@ def test_a_resume_gets_the_cause_and_the_errors_and_enums_in_attributes(app):
 
     run_to_end(app, parent).result(0)
     assert seen == [["IntegrityError('UNIQUE')", "TimeoutError('late')", "<HTTPStatus.CONFLICT: 409>"]] * 2
+
+
+def test_a_resume_gets_each_argument_of_an_error_or_refuses_its_use(app):
+    error = LookupError("short", HTTPStatus.CONFLICT, TimeoutError("late"), (1, 2), Decimal(3))
+    seen = []
+
+    def parent() -> None:
+        try:
+            step.run("fail", throw, error)
+        except LookupError as caught:
+            seen.append((str(caught), len(caught.args), repr(caught.args[:4])))
+            # A later step may save the error again, which is no use of its arguments.
+            with suppress(LookupError):
+                step.run(f"again-{len(seen)}", throw, caught)
+            step.sleep("nap", DAY)
+            seen.append("went on")
+            bool(caught.args[4])
+
+    status = run_to_end(app, parent).status()
+    assert seen == [(str(error), 5, repr(error.args[:4]))] * 2 + ["went on"]
+    assert "'fail' cannot be restored (its attribute args[4] was not saved" in status["last_error"]
 
 
 @pytest.mark.parametrize(

@@ -20,6 +20,7 @@ _DEPTH_MAX = 4
 """Ends a cycle of errors, and keeps a long chain of causes within the limit on a value."""
 _LITERAL_MAX = 8192
 """The length of an attribute's literal. The output of a program could otherwise exceed the limit on a value."""
+_CANNOT_ENCODE = (TypeError, ValueError, LookupError, RecursionError, SyntaxError, Reject)
 
 
 class _Unsaved:
@@ -38,7 +39,7 @@ class _Unsaved:
 
 
 def encode_error(error: BaseException, depth: int = 0) -> dict[str, Any]:
-    """Saves the attributes that are JSON, literals, errors or enums, and only the names of the others."""
+    """Saves the attributes and arguments that are JSON, literals, errors or enums, and only the names of the others."""
     try:
         message = str(error).encode(errors="replace").decode()
     except Exception:
@@ -47,22 +48,17 @@ def encode_error(error: BaseException, depth: int = 0) -> dict[str, Any]:
     saved: dict[str, Any] = {"type": _path_of(type(error)), "message": message, "attributes": {}}
     for name, value in _attributes(error):
         try:
-            if issubclass(type(value), Exception | Enum) or not _is_json(value):
+            if _is_json(value):
+                saved["attributes"][name] = _copy(value)
+            else:
                 form = _encode_object(value, depth + 1)
                 saved.setdefault("objects", {})[name] = form
-            else:
-                saved["attributes"][name] = _copy(value)
-        except TypeError, ValueError, LookupError, RecursionError, SyntaxError, Reject:
+        except _CANNOT_ENCODE:
             saved.setdefault("lost", []).append(name)
     if isinstance(error, BaseExceptionGroup):
         saved["errors"] = [encode_error(it, depth) for it in error.exceptions]
-    elif error.args != (message,):
-        with suppress(TypeError, ValueError, RecursionError):
-            saved["args"] = _copy(error.args)
-        if not _is_json(list(error.args)):
-            with suppress(ValueError, RecursionError, SyntaxError):
-                form = _encode_literal(error.args)
-                saved.setdefault("objects", {})["args"] = form
+    elif (args := [_encode_argument(it, depth + 1) for it in error.args]) != [{"json": message}]:
+        saved["args"] = args
     return saved
 
 
@@ -82,6 +78,12 @@ def restore_error(step: str, saved: dict[str, Any], refuse: Refuse = lambda it: 
         raise cannot_restore(step, problem) from None
 
 
+def class_of(error: Exception) -> type:
+    """Skips the subclass of the same name that `restore_error` may have made."""
+    kind = type(error)
+    return kind.__bases__[0] if _path_of(kind.__bases__[0]) == _path_of(kind) else kind
+
+
 def cannot_restore(step: str, problem: object) -> Reject:
     remedy = "catch it inside the step's function, and return a value"
     return Reject(f"the error of the step {step!r} cannot be restored ({problem}); {remedy}")
@@ -96,6 +98,13 @@ def explicit_causes(error: BaseException) -> Iterator[BaseException]:
             yield error
             left += [error.__cause__] if error.__cause__ is not None else []
             left += error.exceptions if isinstance(error, BaseExceptionGroup) else []
+
+
+def _encode_argument(value: object, depth: int) -> dict[str, Any] | None:
+    """`None` if a later run cannot restore it."""
+    with suppress(*_CANNOT_ENCODE):
+        return {"json": _copy(value)} if _is_json(value) else _encode_object(value, depth)
+    return None
 
 
 def _encode_object(value: Any, depth: int) -> dict[str, Any]:
@@ -122,6 +131,8 @@ def _encode_literal(value: object) -> dict[str, Any]:
 
 
 def _restore_object(step: str, form: dict[str, Any], refuse: Refuse) -> object:
+    if "json" in form:
+        return form["json"]
     if "literal" in form:
         return ast.literal_eval(form["literal"])
     return _find_class(form["enum"], Enum)(form["value"]) if "enum" in form else restore_error(step, form, refuse)
@@ -147,7 +158,11 @@ def _hide_defaults(step: str, kind: type[Exception], lost: Sequence[str], refuse
 
 
 def _build(step: str, kind: type[Exception], saved: dict[str, Any], refuse: Refuse) -> Exception:
-    args = saved.get("args", [saved["message"]])
+    def unsaved(name: str) -> _Unsaved:
+        return _Unsaved(partial(_refuse_attribute, step, name, refuse))
+
+    forms = enumerate(saved.get("args", [{"json": saved["message"]}]))
+    args = [_restore_object(step, form, refuse) if form else unsaved(f"args[{index}]") for index, form in forms]
     if "errors" in saved:
         args = [saved["attributes"]["message"], [restore_error(step, it, refuse) for it in saved["errors"]]]
 
@@ -155,7 +170,7 @@ def _build(step: str, kind: type[Exception], saved: dict[str, Any], refuse: Refu
     object.__setattr__(error, "args", tuple(args))
     objects = {name: _restore_object(step, form, refuse) for name, form in saved.get("objects", {}).items()}
     lost = [it for it in saved.get("lost", ()) if not hasattr(kind, it)]
-    objects |= {name: _Unsaved(partial(_refuse_attribute, step, name, refuse)) for name in lost}
+    objects |= {name: unsaved(name) for name in lost}
     for name, value in (saved["attributes"] | objects).items():
         # The members of some built-in classes are read-only, and `__new__` has set those.
         with suppress(AttributeError):
@@ -205,7 +220,7 @@ def _subclasses[T](kind: type[T]) -> Iterator[type[T]]:
 
 def _is_json(value: object) -> bool:
     try:
-        return type(value) is not _Unsaved and _copy(value) == value
+        return not issubclass(type(value), _Unsaved | Exception | Enum) and _copy(value) == value
     except TypeError, ValueError, RecursionError, Reject:
         return False
 

@@ -19,7 +19,7 @@ from ..middleware import Middleware, RunningJob, provided_parameters
 from .base import Tentative
 from .cancels import saving_cancel, wait_for_cancel
 from .cursors import Digests, check_replay
-from .errors import cannot_restore, encode_error, restore_error
+from .errors import cannot_restore, class_of, encode_error, restore_error
 from .open_step import AsyncStep, Ending, OpenStep, inside_run
 from .saved import MISSING
 from .transactions import Watch, check_no_transaction
@@ -73,7 +73,7 @@ def _defer(step: OpenStep, error: Exception, record: dict[str, Any], *, is_put: 
 
     def put_as(form: dict[str, Any]) -> None:
         restored = restore_error(step.name, record)
-        if not isinstance(restored, type(error)):
+        if not isinstance(restored, class_of(error)):
             raise cannot_restore(step.name, f"another class has the name {type(error).__qualname__}")
         try:
             steps.put(step.name, step.ordered(form))
