@@ -256,6 +256,48 @@ test("an attempt ends only after its running steps, which are saved", async () =
   assert.deepEqual([await job.result(), runs], [[1, "fast"], [1]]);
 });
 
+test("a wait whose timeout passes during its first request prints no warning", async (t) => {
+  const { app } = newApp();
+  const warnings = [];
+  const record = ({ name }) => warnings.push(name);
+  const child = app.task(newName(), () => undefined);
+  const task = app.task(newName(), async (_, { step }) => {
+    const job = await step.start("child", child, undefined, { delayMs: HOUR_MS });
+    for (const timeoutMs of [1, 2, 3, 4]) await step.wait(`wait ${timeoutMs}`, job, { timeoutMs }).catch(() => null);
+  });
+
+  process.on("warning", record);
+  work(t, app);
+  await (await task.enqueue()).result();
+  process.off("warning", record);
+  assert.deepEqual(warnings, []);
+});
+
+test("a round may not change a query or a stack of disposals outside it", async () => {
+  const { app } = newApp();
+  const task = app.task(newName(), (change, { step }) => {
+    const query = new URLSearchParams({ page: "0" });
+    const url = new URL("http://localhost/?page=0");
+    const headers = new Headers({ page: "0" });
+    const stack = change === "stack" ? new AsyncDisposableStack() : undefined;
+    return step.loop("pages", 0, () => {
+      if (change === "query") query.set("page", "1");
+      if (change === "url") url.searchParams.set("page", "1");
+      if (change === "headers") headers.set("page", "1");
+      stack?.defer(() => undefined);
+      return step.done(`${query} ${url} ${headers.get("page")}`);
+    });
+  });
+
+  const changes = ["query", "url", "headers", "stack"];
+  const [reader, ...writers] = await Promise.all(["none", ...changes].map((it) => task.enqueue(it)));
+  await app.drain({ raiseErrors: false });
+  assert.equal(await reader.result(), "page=0 http://localhost/?page=0 0");
+  for (const [index, job] of writers.entries()) {
+    assert.match((await job.status()).last_error ?? "", new RegExp(`has changed "${changes[index]}"`));
+  }
+});
+
 test("a step that fails beside a sleep fails the attempt", async () => {
   const { app } = newApp();
   const failing = (_input, { step }) =>

@@ -4,6 +4,7 @@ import { EventEmitter } from "node:events";
 import { Duplex } from "node:stream";
 import { types } from "node:util";
 
+import { kindOf } from "../../checks.js";
 import { scopesOf, type Closure } from "./closures.js";
 
 interface Variable {
@@ -206,6 +207,11 @@ function isNumbers(value: unknown): value is Float64Array {
   return types.isTypedArray(value) && !Buffer.isBuffer(value);
 }
 
+/** These keep their contents in private fields. Naming `Headers` would load `fetch`. */
+function isPartOfRequest(value: unknown): value is URL | Iterable<string[]> {
+  return typeof value === "object" && !types.isProxy(value) && /^(URL|URLSearchParams|Headers)$/.test(kindOf(value));
+}
+
 export function isPlain(value: unknown): value is object {
   if (typeof value !== "object" || value === null) return false;
   if (types.isProxy(value) || types.isModuleNamespaceObject(value)) return false;
@@ -216,11 +222,11 @@ export function isPlain(value: unknown): value is object {
 
 /** An instance of another class, or an object with methods, may be a client, whose inner objects change themselves. */
 function isContainer(value: unknown): value is object {
-  if (isCollection(value) || types.isDate(value) || isNumbers(value)) return true;
+  if (isCollection(value) || types.isDate(value) || isNumbers(value) || isPartOfRequest(value)) return true;
   return isPlain(value) && !itemsOf(value).some((it) => typeof it === "function");
 }
 
-/** Includes whatever else advances unseen: a cursor, a file, a stream that is no connection, and a hash. */
+/** Includes whatever else advances unseen: a cursor, a file, a stream that is no connection, a hash, and disposals. */
 function isIterator(value: unknown): value is object {
   if (typeof value !== "object" || value === null || types.isProxy(value)) return false;
   const { next, constructor } = value as { next?: unknown; constructor?: { name: string } };
@@ -243,6 +249,7 @@ function sizeOf(container: object): number {
 function itemsOf(container: object): unknown[] {
   if (Array.isArray(container) || isNumbers(container)) return Array.from(container);
   if (types.isDate(container)) return [container.getTime()];
+  if (isPartOfRequest(container)) return container instanceof URL ? [container.href] : [...container].flat();
   if (isCollection(container)) return [...container.keys(), ...container.values()];
   const keys = Object.keys(container);
   return [...keys, ...valuesOf(container, keys)];
@@ -255,7 +262,7 @@ export function valuesOf(owner: object, keys: Iterable<string>): unknown[] {
 
 const WORD = /[\p{IDS}$_][\p{IDC}$]*/gu;
 const COMMENT_OR_STRING = /\/\/.*|\/\*[^]*?\*\/|"(\\.|[^"\\\n])*"|'(\\.|[^'\\\n])*'|`(\\[^]|[^`\\])*`/g;
-const ADVANCING = /^(FileHandle|ReadableStream\w+Reader|Hash|Hmac)$/;
+const ADVANCING = /^(FileHandle|ReadableStream\w+Reader|Hash|Hmac|(Async)?DisposableStack)$/;
 /** Matches the title of a scope in a function that has a name. */
 const NAMED = /\((?!anonymous\))/;
 /** The number of items that are compared for one variable. Of further containers, only the sizes are. */

@@ -187,7 +187,7 @@ export class Turns {
       this.remove(turn);
       return new Promise(() => undefined);
     }
-    const delayMs = Math.min(pause.wakeAtMs - Date.now(), TIMER_MAX_MS);
+    const delayMs = Math.min(Math.max(pause.wakeAtMs - Date.now(), 0), TIMER_MAX_MS);
     this.#paused.set(turn, { ...pause, timer: setTimeout(this.#wake, delayMs, turn) });
     return this.#wait(turn);
   }
