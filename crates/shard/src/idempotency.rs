@@ -1,7 +1,7 @@
 //! Idempotency keys (P3): deduplicate publishes to a topic that carry the same key, from any producer.
 //!
 //! Keys are stored as hashes. Within the window, a publish with a known key gets the first publish's response, and is rejected if its
-//! [`Digest`] differs. A key is kept for at least a minute, and up to `idempotency_window_ms` while capacity allows. A topic's
+//! `Digest` differs. A key is kept for at least a minute, and up to `idempotency_window_ms` while capacity allows. A topic's
 //! [profile](crate::profile) can make its keys strict instead, which compares no content.
 
 use std::ops::Bound;
@@ -16,7 +16,7 @@ use crate::settings::Defaults;
 
 /// A hashed idempotency key: the upper 96 bits of one hash, then the 32-bit hash that also partitions message keys.
 ///
-/// The upper bits identify it. In a stored key, the lower ones are mixed with a [`Digest`], which thus takes no memory.
+/// The upper bits identify it. In a stored key, the lower ones are mixed with a `Digest`, which thus takes no memory.
 ///
 /// A collision would refuse a message, but even among 10^7 keys in a window that is less likely than silent disk corruption. An attacker
 /// who could craft a colliding key could just as well publish with the original one.

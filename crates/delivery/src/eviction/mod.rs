@@ -1,5 +1,5 @@
 //! Eviction: removes ready messages from the front of a group, without a consumer. A message is ready if it is unsettled, due,
-//! readable and not leased, even if it waits for its key or a limit. One that has [begun](crate::jobs::begun) stays.
+//! readable and not leased, even if it waits for its key or a limit. One that has begun stays.
 //!
 //! The caller knows the limits, which span partitions. It alternates between [`GroupPartition::front`], which changes nothing, and
 //! [`GroupPartition::clear_front`] or [`GroupPartition::evict`], each of which is one step.
