@@ -20,7 +20,6 @@ _DEPTH_MAX = 4
 """Ends a cycle of errors, and keeps a long chain of causes within the limit on a value."""
 _LITERAL_MAX = 8192
 """The length of an attribute's literal. The output of a program could otherwise exceed the limit on a value."""
-_CANNOT_ENCODE = (TypeError, ValueError, LookupError, RecursionError, SyntaxError, Reject)
 
 
 class _Unsaved:
@@ -47,17 +46,16 @@ def encode_error(error: BaseException, depth: int = 0) -> dict[str, Any]:
 
     saved: dict[str, Any] = {"type": _path_of(type(error)), "message": message, "attributes": {}}
     for name, value in _attributes(error):
-        try:
-            if _is_json(value):
-                saved["attributes"][name] = _copy(value)
-            else:
-                form = _encode_object(value, depth + 1)
+        match _encode_value(value, depth + 1):
+            case None:
+                saved.setdefault("lost", []).append(name)
+            case {"json": copy}:
+                saved["attributes"][name] = copy
+            case form:
                 saved.setdefault("objects", {})[name] = form
-        except _CANNOT_ENCODE:
-            saved.setdefault("lost", []).append(name)
     if isinstance(error, BaseExceptionGroup):
         saved["errors"] = [encode_error(it, depth) for it in error.exceptions]
-    elif (args := [_encode_argument(it, depth + 1) for it in error.args]) != [{"json": message}]:
+    elif (args := [_encode_value(it, depth + 1) for it in error.args]) != [{"json": message}]:
         saved["args"] = args
     return saved
 
@@ -100,9 +98,9 @@ def explicit_causes(error: BaseException) -> Iterator[BaseException]:
             left += error.exceptions if isinstance(error, BaseExceptionGroup) else []
 
 
-def _encode_argument(value: object, depth: int) -> dict[str, Any] | None:
+def _encode_value(value: object, depth: int) -> dict[str, Any] | None:
     """`None` if a later run cannot restore it."""
-    with suppress(*_CANNOT_ENCODE):
+    with suppress(TypeError, ValueError, LookupError, RecursionError, SyntaxError, Reject):
         return {"json": _copy(value)} if _is_json(value) else _encode_object(value, depth)
     return None
 
