@@ -59,7 +59,7 @@ pub(crate) struct Session {
     deadline: MonotonicTime,
     /// Whether it has expired, and its end is proposed.
     pub(super) ending: bool,
-    /// Whether its client has asked to resume it, which replaces this session once it is applied.
+    /// Whether its client has asked to resume it. Applying that request replaces it.
     pub(super) is_being_resumed: bool,
 }
 
