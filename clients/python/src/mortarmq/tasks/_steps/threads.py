@@ -10,12 +10,13 @@ import sys
 import threading
 import time
 from collections import Counter
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Mapping
 from concurrent import futures
-from itertools import islice
+from contextvars import Context
 from traceback import walk_stack
 from types import CodeType, FrameType
 from typing import TYPE_CHECKING
+from weakref import WeakSet
 
 from .branches import Branch, own_branch, take_loop_turns
 
@@ -25,8 +26,15 @@ if TYPE_CHECKING:
 _LOOK_INTERVAL = 0.001
 _LOOKS_MAX = 250
 """Limits a wait. Unlike time, looks are not used up while the process is stalled."""
-_RACING = {it.__code__ for it in (futures.wait, futures.as_completed, futures.ThreadPoolExecutor.submit)}
+_RACING = {id(it.__code__) for it in (futures.wait, futures.as_completed, futures.ThreadPoolExecutor.submit)}
+"""By `id`, because the hash of code takes long."""
+_STARTING = {id(threading.Thread.start.__code__)}
+_CALLS_MAX = 5
+"""As many calls as lie between `submit` and the wait for its new thread."""
 _THREADING = {it.__module__ for it in (threading.Thread, futures.Future, futures.ThreadPoolExecutor)}
+
+_job_threads: WeakSet[threading.Thread] = WeakSet()
+"""The threads on which the functions of tasks run."""
 
 
 class Threads:
@@ -41,7 +49,11 @@ class Threads:
         """When each wait with a timeout ends, by its lock. A frame shows only the duration."""
 
     def add(self, branch: Branch) -> None:
-        self._known.update(it for it in (branch, own_branch.get()) if isinstance(it, threading.Thread))
+        if isinstance(branch, threading.Thread):
+            self._known.add(branch)
+        if isinstance(own := own_branch.get(), threading.Thread):
+            self._known.add(own)
+            _job_threads.add(own)
 
     def has_others(self) -> bool:
         return len(self._known) > (threading.current_thread() in self._known)
@@ -73,12 +85,16 @@ class Threads:
         return self._known - {it.branch for it in self._open.copy()}
 
     def _are_idle(self) -> bool:
-        known = {it.ident for it in self._outside_steps()}
+        known = {it.ident or 0 for it in self._outside_steps()}
         # All threads are read at the same moment, so none can wake another in between.
         frames = sys._current_frames()
         del frames[threading.get_ident()]
-        watched = [it for ident, it in frames.items() if ident in known or _is_racing(it)]
-        return not [it for it in watched if not self._is_waiting(it, frames)]
+        if [ident for ident in known if ident in frames and not self._is_waiting(frames[ident], frames)]:
+            return False
+
+        # A thread that has called no step itself may race those of a pool.
+        racing = (it for ident, it in frames.items() if ident not in known and _is_inside(it, _RACING))
+        return all(self._is_waiting(it, frames) or _is_of_other_job(it) for it in racing)
 
     def _is_waiting(self, frame: FrameType, frames: Mapping[int, FrameType]) -> bool:
         if frame.f_globals.get("__name__") in _THREADING:
@@ -97,9 +113,19 @@ async def _look_until(condition: Callable[[], bool], step: OpenStep) -> None:
         await step.sleep(_LOOK_INTERVAL)
 
 
-def _is_racing(frame: FrameType) -> bool:
-    """Finds a thread that has called no step itself, and races those of a pool."""
-    return not _RACING.isdisjoint(_innermost_calls(frame))
+def _is_of_other_job(frame: FrameType) -> bool:
+    """With many jobs in a process, one of them is always busy. In doubt, a thread belongs to the caller's job."""
+    for outer, _ in walk_stack(frame):
+        if outer.f_code.co_name != "run" or outer.f_globals.get("__name__") not in _THREADING:
+            continue
+        variables = outer.f_locals
+        if isinstance(owner := variables.get("self"), threading.Thread) and owner in _job_threads:
+            return True
+        # The `run` of a context is the function of a pool's call, or the target of a thread.
+        function = variables.get("fn") or getattr(owner, "_target", None)
+        if isinstance(context := getattr(getattr(function, "func", function), "__self__", None), Context):
+            return context.get(own_branch) is not own_branch.get()
+    return False
 
 
 def _is_unwoken(frame: FrameType, frames: Mapping[int, FrameType]) -> bool:
@@ -108,12 +134,16 @@ def _is_unwoken(frame: FrameType, frames: Mapping[int, FrameType]) -> bool:
             return True
         case "Thread.join":
             return getattr(frame.f_locals.get("self"), "ident", None) in {*frames, threading.get_ident()}
-        case "Condition.wait" if threading.Thread.start.__code__ not in _innermost_calls(frame):
+        case "Condition.wait" if not _is_inside(frame, _STARTING):
             variables = frame.f_locals
             return variables.get("waiter") in tuple(getattr(variables.get("self"), "_waiters", ()))
     return False
 
 
-def _innermost_calls(frame: FrameType) -> Iterator[CodeType]:
-    """As many as lie between `submit` and the wait for its new thread."""
-    return (it.f_code for it, _ in islice(walk_stack(frame), 5))
+def _is_inside(frame: FrameType | None, code_ids: set[int]) -> bool:
+    """Each look calls this for every thread of the process, so it is a plain loop."""
+    for _ in range(_CALLS_MAX):
+        if frame is None or id(frame.f_code) in code_ids:
+            return frame is not None
+        frame = frame.f_back
+    return False
