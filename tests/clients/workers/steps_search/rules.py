@@ -78,20 +78,25 @@ def _check_repeats(case: Case) -> Iterator[Violation]:
             saved.update(line["past"])
             if (key := line["key"]) in saved:
                 yield Violation("a step repeats after the function went past it", key)
-            elif key in last_calls and not _may_repeat(case, last_calls[key]):
+            elif key in last_calls and not _may_repeat(case, last_calls[key], line):
                 yield Violation("a step repeats although its worker lived", key)
             last_calls[key] = line
 
 
-def _may_repeat(case: Case, call: dict) -> bool:
-    """Whether an interruption has ended the call's run, and has thereby kept the call from being saved."""
+def _may_repeat(case: Case, call: dict, repeat: dict) -> bool:
+    """Whether an interruption has ended the call's run, and has thereby kept the call from being saved.
+
+    A failure also has the retry run a failed step whose error an earlier run has only kept for a resume.
+    """
     if call["turn"] in case.lost_turns:
         return True
     # The function of a `cancel` calls the broker itself, so an outage can make it fail.
     if case.kind == "failure" or (case.kind == "outage" and call["key"].startswith("cancel")):
         interrupted = {it["turn"] for it in case.events("reached")}
         raised = {it["key"] for it in case.events("raised") if it["turn"] == call["turn"]}
-        return call["turn"] in interrupted and call["key"] in raised
+        turns = list(dict.fromkeys(it["turn"] for it in case.lines if "turn" in it))
+        ended = turns[turns.index(call["turn"]) : turns.index(repeat["turn"])]
+        return not interrupted.isdisjoint(ended if case.kind == "failure" else ended[:1]) and call["key"] in raised
 
     turns = [it["turn"] for it in case.events("enter") if it["worker"] == case.dead_worker]
     return call["turn"] in turns[-1:]
