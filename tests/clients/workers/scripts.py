@@ -28,6 +28,10 @@ def seq(*script: dict) -> dict:
     return op("seq", script=script)
 
 
+def loop(name: str, rounds: int, *script: dict) -> dict:
+    return op("loop", name=name, rounds=rounds, script=script)
+
+
 def sleep(name: str, ms: int) -> dict:
     return op("sleep", name=name, ms=ms)
 

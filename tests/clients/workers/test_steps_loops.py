@@ -4,11 +4,7 @@ import re
 
 from harness import until
 
-from .scripts import HOUR_MS, fan_out, hold, op, run, sleep, start, text, wait
-
-
-def loop(name: str, rounds: int, *script: dict) -> dict:
-    return op("loop", name=name, rounds=rounds, script=script)
+from .scripts import HOUR_MS, fan_out, hold, loop, op, run, sleep, start, text, wait
 
 
 def test_each_round_runs_its_steps_once_and_then_drops_them(steps):

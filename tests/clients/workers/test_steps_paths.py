@@ -8,7 +8,7 @@ import pytest
 
 from harness import until
 
-from .scripts import HOUR_MS, STYLES, fan_out, hold, op, python_only, run, seq, sleep, start, text, wait
+from .scripts import HOUR_MS, STYLES, fan_out, hold, loop, op, python_only, run, seq, sleep, start, text, wait
 
 CARD = run("card", op("fail", unless="gate", kind="coded"))
 """Fails until the gate is open."""
@@ -154,6 +154,50 @@ def test_the_winner_of_a_race_stays(steps):
     for job in jobs:
         assert resume(steps, job)[0] == "fast"
         assert sorted(steps.steps_run(job)) == ["fast", "linger", "slow"]
+
+
+def after(seen: str, name: str) -> dict:
+    """A step that ends a while after the function has got the result of another. Its value is its name."""
+    return seq(run(name, hold(f"{seen} ended"), op("work", ms=100), value=name), op("open", gate=f"{name} ended"))
+
+
+def winner_in_a_resume(steps, *script: dict) -> object:
+    """Returns the output of the last operation in a run that follows the end of the step `slow`."""
+    steps.serve()
+    steps.open("nothing ended")
+    return resume(steps, steps.enqueue(*script, hold("slow ended"), pause()))[len(script) - 1]
+
+
+def test_the_winner_of_a_race_stays_if_a_resume_skips_the_steps_that_ended_around_it(steps):
+    losers = [run("won"), after("nothing", "before"), after("fast", "between")]
+    skipped = op("once", name="cursor", script=[op("race", script=losers, keep=True)])
+    race = op("race", script=[after("between", "slow"), after("before", "fast")], keep=True)
+    assert winner_in_a_resume(steps, skipped, race)[0] == "fast"
+
+
+def test_the_winner_of_a_race_stays_beside_a_loop(steps):
+    race = op("race", script=[after("between", "slow"), seq(op("work", ms=300), after("nothing", "fast"))], keep=True)
+    rounds = seq(loop("rounds", 1, after("fast", "between")), run("last", hold("slow ended")))
+    assert winner_in_a_resume(steps, op("together", script=[race, rounds]))[0][1][0] == "fast"
+
+
+@pytest.mark.parametrize("rival", [after("nothing", "fast"), seq(op("work", ms=300), text(1))], ids=["step", "timer"])
+def test_a_loop_that_lost_a_race_loses_again(steps, rival):
+    slow = seq(loop("rounds", 2, run("poll", hold("won"))), op("open", gate="slow ended"))
+    race = op("race", script=[slow, rival], keep=True)
+    assert winner_in_a_resume(steps, seq(race, run("next", op("open", gate="won"))))[0] in (["fast", None], [None, "x"])
+
+
+def test_a_loop_that_won_a_race_wins_again(steps):
+    fast = seq(op("work", ms=300), loop("rounds", 2, run("poll")), op("open", gate="rounds ended"))
+    assert winner_in_a_resume(steps, op("race", script=[after("rounds", "slow"), fast], keep=True)) == [None, 2, None]
+
+
+def test_a_step_that_lost_against_a_timer_loses_again_after_a_resume_has_missed_a_step(steps):
+    skipped = op("once", name="cursor", script=[op("work", ms=200), after("nothing", "first")])
+    race = op("race", script=[after("next", "slow"), seq(op("work", ms=300), text(1))], keep=True)
+    together = op("together", script=[after("first", "second"), skipped])
+    assert winner_in_a_resume(steps, together, seq(race, after("nothing", "next")))[0] == [None, "x"]
 
 
 def test_a_step_that_has_won_in_a_retry_against_a_failed_one_stays_the_winner(steps):

@@ -198,6 +198,13 @@ class Interpreter {
     return this.step.run("copy", () => this.step.save("offset", offset + 1).then(() => offset));
   }
 
+  /** A cursor lets later runs skip the script. */
+  async once({ name, script }) {
+    if (await this.step.load(name)) return;
+    await this.perform(script);
+    await this.step.save(name, true);
+  }
+
   load_in_round({ name }) {
     return this.step.loop("rounds", 0, async () => this.step.done(await this.step.load(name)));
   }
@@ -267,6 +274,10 @@ class Interpreter {
 
   block(operation) {
     return this.hold(operation, {});
+  }
+
+  open({ gate }) {
+    writeFileSync(gate, "");
   }
 
   work({ ms }) {

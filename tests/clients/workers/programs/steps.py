@@ -251,6 +251,12 @@ class Interpreter:
 
         return await call(step, "run", "copy", copy if IS_ASYNC else lambda: complete(copy()))
 
+    async def do_once(self, name, script):
+        """A cursor lets later runs skip the script."""
+        if not await call(step, "load", name):
+            await self.perform(script)
+            await call(step, "save", name, True)
+
     def do_load_in_round(self, name):
         async def function(_):
             return step.done(await call(step, "load", name))
@@ -355,6 +361,9 @@ class Interpreter:
         record("hold", job=self.job, gate=gate)
         while not os.path.exists(gate):
             await pause(TICK)
+
+    def do_open(self, gate):
+        Path(gate).touch()
 
     def do_work(self, ms):
         return pause(ms / 1000)

@@ -6,6 +6,7 @@ import type { Scope } from "./saved/names.js";
 import { pendingFollowUps, type Run } from "./run.js";
 import { toJson } from "./saved/index.js";
 import type { Host } from "./host.js";
+import type { Turn } from "./turns.js";
 import { awaitOutcomes } from "./wait.js";
 
 /** What a round returns to end its loop. */
@@ -24,6 +25,12 @@ export class Done<Value = unknown> {
 
 type Position = { state: unknown } | { done: unknown };
 
+/** A loop that has rounds left. */
+interface Start {
+  state: unknown;
+  turn: Turn;
+}
+
 export async function loop(
   run: Run,
   host: Host,
@@ -32,15 +39,30 @@ export async function loop(
   round: (state: unknown) => unknown,
 ): Promise<unknown> {
   const outer = run.scope;
-
-  let position = await run.step<"loop", Position>(name, "loop", async (turn, saved) => {
+  const start = await run.step<"loop", Start | { done: unknown }>(name, "loop", async (turn, saved) => {
     outer.prefixOf(name);
     if (saved && "done" in saved) return run.replay(turn, saved, { done: saved.done });
     const state = saved ? saved.state : toJson(turn.name, initial);
-    run.turns.remove(turn);
-    return { value: { state } };
+    run.turns.beginLoop(turn);
+    return { value: { state, turn } };
   });
+  if ("done" in start) return start.done;
 
+  try {
+    return await runRounds(run, host, name, start, round);
+  } finally {
+    run.turns.endLoop(start.turn);
+  }
+}
+
+async function runRounds(
+  run: Run,
+  host: Host,
+  name: string,
+  start: Start,
+  round: (state: unknown) => unknown,
+): Promise<unknown> {
+  const outer = run.scope;
   const findChange = run.captures.snapshot(round);
   function check(isLast = true): Refusal | undefined {
     const variable = findChange(isLast);
@@ -49,8 +71,9 @@ export async function loop(
     return run.fail(new Refusal(`${problem}; keep it in the loop's state, or create it inside the round`)) as Refusal;
   }
 
+  let position: Position = { state: start.state };
   while ("state" in position) {
-    const { state } = position;
+    const state: unknown = position.state;
     const scope = outer.open(name);
     run.roundChecks.add(check);
     const result = await scope
@@ -63,10 +86,11 @@ export async function loop(
     if (refusal) throw refusal;
     await waitForChildren(run, host, outer, scope);
 
-    position = await run.endRound<Position>(name, scope, (fullName) => {
-      if (host.followUps > 0) throw pendingFollowUps(fullName);
-      if (result instanceof Done) return { done: toJson(fullName, Done.valueIn(result)) };
-      return { state: toJson(fullName, result) };
+    position = await run.endRound<Position>(name, scope, (turn) => {
+      if (host.followUps > 0) throw pendingFollowUps(turn.name);
+      if (!(result instanceof Done)) return { state: toJson(turn.name, result) };
+      turn.extendBackTo(start.turn);
+      return { done: toJson(turn.name, Done.valueIn(result)) };
     });
   }
   return position.done;

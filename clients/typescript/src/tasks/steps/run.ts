@@ -124,7 +124,7 @@ export class Run {
   }
 
   /** Saves the position of a loop in place of the steps of its round, and returns it. */
-  async endRound<T extends object>(loop: string, round: Scope, encode: (name: string) => T): Promise<T> {
+  async endRound<T extends object>(loop: string, round: Scope, encode: (turn: Turn) => T): Promise<T> {
     const { scope } = this;
     if (!this.#mayCall(loop, scope)) return forever();
     this.#failures.forget(round.prefix);
@@ -135,7 +135,7 @@ export class Run {
       scope,
       "loop",
       (turn) => {
-        const value = encode(name);
+        const value = encode(turn);
         this.reporter.release();
         this.turns.start(turn);
         return this.complete(turn, { form: { $step: "loop", ...value }, value, drop: round.prefix });

@@ -38,7 +38,7 @@ export class Turn {
   readonly name: string;
   /** That of the names in the loop's round to which it belongs. */
   readonly prefix: string;
-  readonly openedAt = performance.now();
+  openedAt = performance.now();
   /** The number of results that the function had got before this step began. */
   handovers = 0;
   overlaps = false;
@@ -63,6 +63,13 @@ export class Turn {
   constructor(name: string, prefix: string) {
     this.name = name;
     this.prefix = prefix;
+  }
+
+  /** A later run skips the rounds of a loop, so its last turn must stand for all the time since its `first`. */
+  extendBackTo(first: Turn): void {
+    this.openedAt = first.openedAt;
+    this.overlaps ||= first.overlaps;
+    this.begun = first.begun;
   }
 
   get order(): Order | undefined {
@@ -101,8 +108,10 @@ export class Turns {
   #isReacting = false;
   #holdTimer: NodeJS.Timeout | undefined;
   #cancelSuspension: (() => void) | undefined;
-  /** False once a result has waited in vain for a step to begin, or the function has ended. */
-  #mayHold = true;
+  /** The first turn of each loop that has not ended. It collects the order of the loop's value. */
+  readonly #loops = new Set<Turn>();
+  /** How many results have waited in vain for a step to begin. */
+  #misses = 0;
   #isClosed = false;
   #onIdle: (() => void)[] = [];
 
@@ -116,7 +125,8 @@ export class Turns {
 
   /** Whether a step that has overtaken this one in an earlier run has yet to begin. */
   isHeld({ saved }: Turn): boolean {
-    return this.#mayHold && (saved?.begun?.some((name) => !this.#begun.has(name)) ?? false);
+    if (this.#isClosed || this.#misses >= MISSES_MAX) return false;
+    return saved?.begun?.some((name) => !this.#begun.has(name)) ?? false;
   }
 
   open(name: string, prefix: string): Turn {
@@ -126,6 +136,7 @@ export class Turns {
     [turn.hasOvertaken, this.#hasChangedOrder] = [this.#hasChangedOrder, false];
     if (this.#open.size === 1) for (const other of this.#open) other.overlaps = true;
     if (!this.#isReacting) this.#overtake(turn);
+    if (this.#loops.size > 0) this.#overlapLoops(turn);
     if (turn.overlaps && this.#unordered.size > 0) {
       for (const save of this.#unordered.values()) save({ number: -1 });
       this.#unordered.clear();
@@ -141,6 +152,16 @@ export class Turns {
 
   keepUnordered({ name }: Turn, save: (order: Order) => void): void {
     this.#unordered.set(name, save);
+  }
+
+  /** Ends the turn with which a loop begins, but keeps noting the steps beside it until `endLoop`. */
+  beginLoop(first: Turn): void {
+    this.#loops.add(first);
+    this.remove(first);
+  }
+
+  endLoop(first: Turn): void {
+    this.#loops.delete(first);
   }
 
   markRaced(name: string): void {
@@ -244,7 +265,6 @@ export class Turns {
   /** Abandons the pauses, which have lost their races if the job is not suspended, and waits for the other steps. */
   close(): Promise<void> {
     this.#isClosed = true;
-    this.#mayHold = false;
     for (const turn of this.#paused.keys()) this.remove(turn);
     return this.untilIdle();
   }
@@ -258,6 +278,16 @@ export class Turns {
       if (!other.onOvertaken) continue;
       other.onOvertaken(turn);
       turn.hasOvertaken = true;
+    }
+  }
+
+  #overlapLoops({ name, prefix }: Turn): void {
+    // The wait at the end of a round has the prefix of its loop, but is dropped with the round.
+    if (name.startsWith("$", prefix.length)) return;
+    for (const loop of this.#loops) {
+      if (loop.name === name || !loop.prefix.startsWith(prefix)) continue;
+      loop.overlaps = true;
+      if (!this.#isReacting) loop.begun = [...loop.begun.slice(1 - BEGUN_MAX), name];
     }
   }
 
@@ -319,14 +349,17 @@ export class Turns {
     if (first?.proceed && !(first.overlaps && this.#isReacting)) this.#hand(first);
   }
 
-  /** A deploy may have removed the steps that a result waits for, so that wait has a limit. */
+  /** A cursor may skip the steps that a result waits for, and a deploy remove them, so that wait has a limit. */
   #isDue(turn: Turn): boolean {
     if (turn.overlaps && this.#isReacting) return false;
     if (!this.isHeld(turn)) return true;
 
-    const leftMs = turn.openedAt + (turn.saved?.ms ?? 0) + HOLD_MARGIN_MS - performance.now();
-    this.#mayHold = leftMs > 0;
-    if (!this.#mayHold) return true;
+    const leftMs = turn.openedAt + (turn.saved?.ms ?? 0) + HOLD_MARGIN_MS / 2 ** this.#misses - performance.now();
+    if (leftMs <= 0) {
+      this.#misses++;
+      turn.saved = undefined;
+      return true;
+    }
     clearTimeout(this.#holdTimer);
     this.#holdTimer = setTimeout(this.#advance, Math.min(leftMs, HOLD_MARGIN_MS));
     return false;
@@ -368,6 +401,9 @@ function proceed(turn: Turn): void {
 
 /** Keeps an order small. */
 const BEGUN_MAX = 4;
+/** For how long an overdue result is held. Each miss halves it. */
 const HOLD_MARGIN_MS = 1000;
+/** After this many misses, no result is held. A deploy can remove thousands of steps. */
+const MISSES_MAX = 4;
 const LINGER_MS = 2000;
 const TIMER_MAX_MS = 2 ** 31 - 1;

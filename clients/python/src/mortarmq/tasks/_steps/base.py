@@ -147,7 +147,7 @@ class Steps(ABC):
             self.saved_errors = {key: it for key, it in self.saved_errors.items() if not it[0].startswith(ended.prefix)}
             for name in ended.names:
                 self._names.pop(name, None)
-                self.order.forget(name)
+            self.order.forget(ended)
             for outer in ended.with_outer()[1:]:
                 outer.names = [it for it in outer.names if not it.startswith(ended.prefix)]
 

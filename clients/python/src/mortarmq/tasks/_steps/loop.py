@@ -31,6 +31,8 @@ async def loop(step: OpenStep, function: Callable[[Any], Any], state: object) ->
             raise Reject(f"{step.own_name!r} cannot name a loop, because it has a /")
         if (record := await step.find("loop", is_last=False)) is MISSING:
             record = _record_of(step, state)
+        elif "done" in record:
+            await step.replay(record)
 
     snapshot = Snapshot(step.steps.captures, function)
     while "done" not in record:
@@ -81,9 +83,13 @@ async def _end(step: OpenStep, this_round: Round, result: object) -> dict[str, A
         steps.check_no_follow_ups(step.name)
         record = _record_of(step, result)
         steps.values.catch_up()
-        steps.values.put(step.name, record, drop=this_round.prefix)
+        if "done" in record:
+            steps.order.end_loop(save)
+        steps.values.put(step.name, save.ordered(record), drop=this_round.prefix)
         await save.offload(steps.values.flush)
-        if "done" not in record:
+        if "done" in record:
+            await steps.order.take_turn(save)
+        else:
             await steps.release_if_stopping(save, at_once=True)
     return record
 

@@ -3,9 +3,13 @@
 That order decides a race. A step that has overlapped another saves what had happened before its end, and a later run
 holds its result until that has happened again. A step that has not ended saves the last one that has overtaken it, as
 after a timer, and a later run holds its new result until that one has begun.
+
+A later run may lack a step that a result waits for, because a cursor skips it or a deploy has removed it. The results
+are therefore also numbered, and if all are stuck, the first is let go.
 """
 
 import functools
+import math
 import secrets
 import threading
 import time
@@ -17,9 +21,12 @@ from .saved import MISSING
 from .threads import Threads
 
 if TYPE_CHECKING:
-    from .open_step import OpenStep
+    from .open_step import OpenStep, Round
 
 _HOLD_MARGIN = 1.0
+"""For how long an overdue result is held. Each miss halves it."""
+_MISSES_MAX = 4
+"""After this many misses, a result waits only for steps that have begun. A deploy can remove thousands."""
 _STALL = 0.1
 """A waiting step looks more often than this, unless the process is stalled."""
 _FAILED_MAX = 3
@@ -36,6 +43,8 @@ class Position(TypedDict):
     """The last step that had begun."""
     ms: int
     """The time from the run's first step to this one's end."""
+    number: NotRequired[int]
+    """Its place among the job's results. A step without a result has none."""
     is_late: NotRequired[bool]
     """Whether a timer had made the function stop waiting for it."""
     latest: NotRequired[str]
@@ -69,12 +78,18 @@ class Order:
         self._unordered: dict[str, tuple[OpenStep, dict[str, Any]]] = {}
         """The sleeps and starts that have ended without an overlap, by name, each with its record."""
         self._last_begun = ""
-        self._after: list[str] = []
+        self._begun: dict[str, str] = {}
+        """The last step that has begun with each prefix, the latest last."""
+        self._after: dict[str, list[str]] = {}
+        """The `after` of the next result, by the prefix of those steps, the latest last."""
+        self._next_number = 0
         self._follows_result = False
         """Whether other steps were open when the last result was handed over."""
         self.threads = Threads(self._open)
-        self._is_obsolete = False
-        """Whether the saved order has proved impossible, as after a deploy."""
+        self._holding: dict[OpenStep, float] = {}
+        """The number of each result that waits for the steps of its position. A new result's is infinite."""
+        self._misses = 0
+        """How many results were let go, because they had waited in vain."""
         self._waited = 0.0
         """For how long overdue results have been held since one was let go."""
         self._looked_at = 0.0
@@ -85,6 +100,10 @@ class Order:
     def elapsed_ms(self) -> int:
         return round((time.monotonic() - self._started_at) * 1000)
 
+    @property
+    def _is_obsolete(self) -> bool:
+        return self._misses >= _MISSES_MAX
+
     def begin(self, step: OpenStep) -> bool:
         """Returns whether it has put something that must be durable before the step acts."""
         with self._lock:
@@ -93,7 +112,8 @@ class Order:
             if self._open:
                 has_put |= self._put_unordered()
             else:
-                self._after, self._follows_result = [], False
+                self._after.pop(step.prefix, None)
+                self._follows_result = False
             self._open.add(step)
             self.threads.add(step.branch)
             self._burst[step] = None
@@ -102,11 +122,12 @@ class Order:
             self._replaying.add(step)
             self._has_ended[step.name] = False
             self._last_begun = step.name
+            _set_latest(self._begun, step.prefix, step.name)
             self._wake(("begun", step.name))
 
             # The function has gone on during the save of this result, as after a timer, and must do so in each run.
             if (first := next(iter(self._queue), None)) and first.record is not None:
-                first.position = self._position(first.position["after"] if first.position else [])
+                first.position = self._position(first, first.position["after"] if first.position else [])
                 first.put()
             self._changed_at = time.monotonic()
             return has_put
@@ -146,6 +167,15 @@ class Order:
             if len(self._open) > 1:
                 self._put_unordered()
 
+    def end_loop(self, step: OpenStep) -> None:
+        """Queues the value of a loop. A later run skips the rounds, so only its position shows what has come first."""
+        with self._lock:
+            self._open.add(step)
+            position = self._position(step, self._after.get(step.prefix, []))
+            if len(self._open) > 1 or position["after"] or position["begun"] != step.name:
+                step.position = position
+            self._enqueue(step, has_failed=False)
+
     def has_overlapped(self, step: OpenStep) -> bool:
         return step.has_begun_beside_others or self._last_begun != step.name
 
@@ -162,17 +192,17 @@ class Order:
 
             def find_obstacle() -> Hashable:
                 step.check_wanted()
-                self._note_waiting(position)
-                if self._is_obsolete:
+                if self._is_let_go(step, position):
                     return None
-                if position["begun"] not in self._has_ended:
+                if position["begun"] not in self._has_ended and not self._is_obsolete:
                     return ("begun", position["begun"])
-                return next((("ended", it) for it in saved if not self._has_ended.get(it)), None)
+                return next((("ended", it) for it in saved if not self._has_ended.get(it, self._is_obsolete)), None)
 
-            await self._wait(step, find_obstacle)
+            if self._is_obsolete and not step.is_own:
+                await step.let_others_begin()
+            await self._hold(step, position.get("number", -1), find_obstacle)
 
         with self._lock:
-            self._waited = 0.0
             self._enqueue(step, has_failed=False)
             self.stop_replaying(step)
 
@@ -192,7 +222,7 @@ class Order:
             if step.overtaken and self._is_held(step):
                 step.position = step.overtaken
             elif step.overtaken or self.has_overlapped(step):
-                step.position = self._position(self._after)
+                step.position = self._position(step, self._ended_before(step))
             step.record = record
             if record is not None:
                 step.put()
@@ -211,7 +241,7 @@ class Order:
         """Its replay would be in time, although no step may have begun that shows the difference."""
         await step.outlast(step.deadline, 0)
         with self._lock:
-            step.position = {**(step.position or self._position([])), "ms": self.elapsed_ms, "is_late": True}
+            step.position = {**(step.position or self._position(step, [])), "ms": self.elapsed_ms, "is_late": True}
             if step.record is None:
                 return
             step.put()
@@ -231,10 +261,13 @@ class Order:
             self._wake(("ended", step.name))
             self._wake(next(iter(self._queue), None))
 
-    def forget(self, name: str) -> None:
+    def forget(self, ended: Round) -> None:
         with self._lock:
-            self._has_ended.pop(name, None)
-            self._unordered.pop(name, None)
+            self._begun.pop(ended.prefix, None)
+            self._after.pop(ended.prefix, None)
+            for name in ended.names:
+                self._has_ended.pop(name, None)
+                self._unordered.pop(name, None)
 
     def _put_unordered(self) -> bool:
         """Their values do not show that they have ended, so a later run would queue them behind every saved result."""
@@ -297,27 +330,56 @@ class Order:
 
         def find_obstacle() -> Hashable:
             step.steps.check_lease()
-            self._note_waiting(position)
+            if self._is_let_go(step, position):
+                step.overtaken = None
             # The result must be saved even if the run is over.
             is_over = step.is_late or step.steps.suspension()
             return ("begun", position["begun"]) if self._is_held(step) and not is_over else None
 
-        await self._wait(step, find_obstacle)
-        self._waited = 0.0
+        await self._hold(step, math.inf, find_obstacle)
 
-    def _note_waiting(self, position: Position) -> None:
-        """Gives up an order that the function does not follow. Neither a stall nor a long replay is a sign of that."""
-        if self.elapsed_ms > position["ms"]:
+    async def _hold(self, step: OpenStep, number: float, find_obstacle: Callable[[], Hashable]) -> None:
+        with self._lock:
+            self._holding[step] = number
+        try:
+            await self._wait(step, find_obstacle)
+        finally:
+            with self._lock:
+                self._holding.pop(step, None)
+                self._waited = 0.0
+
+    def _is_let_go(self, step: OpenStep, position: Position) -> bool:
+        """Gives up on steps that the function does not begin. Neither a stall nor a long replay is a sign of that."""
+        if step in self._holding and (self._is_obsolete or self.elapsed_ms > position["ms"]):
             before, self._looked_at = self._looked_at, time.monotonic()
             self._waited += min(self._looked_at - before, _STALL)
-            self._is_obsolete |= self._waited > _HOLD_MARGIN
 
-    def _position(self, after: list[str]) -> Position:
-        return {"after": after, "begun": self._last_begun, "ms": self.elapsed_ms}
+        if self._holding and self._waited > _HOLD_MARGIN / 2 ** min(self._misses, _MISSES_MAX - 1):
+            first = min(self._holding, key=self._holding.__getitem__)
+            del self._holding[first]
+            first.wake()
+            self._misses += 1
+            self._waited = 0.0
+        return step not in self._holding
+
+    def _position(self, step: OpenStep, after: list[str]) -> Position:
+        """The steps of a round do not begin again once it has ended, so no step outside it waits for that."""
+        begun = next(name for prefix, name in reversed(self._begun.items()) if step.prefix.startswith(prefix))
+        number = step.position.get("number", self._next_number) if step.position else self._next_number
+        return {"after": after, "begun": begun, "ms": self.elapsed_ms, "number": number}
+
+    def _ended_before(self, step: OpenStep) -> list[str]:
+        """The latest results may be dropped with their round, so this includes those that last as long as the step."""
+        prefixes = dict.fromkeys(["", *(it.prefix for it in step.rounds), next(reversed(self._after), "")])
+        return [name for prefix in prefixes for name in self._after.get(prefix, ())]
 
     def _enqueue(self, step: OpenStep, *, has_failed: bool) -> None:
         self._queue[step] = None
-        self._after = [*self._after[:1], *[*self._after[1:], step.name][-_FAILED_MAX:]] if has_failed else [step.name]
+        if step.position:
+            self._next_number = max(self._next_number, step.position.get("number", -1) + 1)
+
+        after = self._after.get(step.prefix, []) if has_failed else []
+        _set_latest(self._after, step.prefix, [*after[:1], *[*after[1:], step.name][-_FAILED_MAX:]])
 
     async def _wait(self, step: OpenStep, find_obstacle: Callable[[], Hashable]) -> None:
         """Each obstacle wakes only its own waiters, because a job may have thousands of open steps."""
@@ -332,6 +394,11 @@ class Order:
     def _wake(self, obstacle: Hashable) -> None:
         for step in self._waiters.pop(obstacle, ()):
             step.wake()
+
+
+def _set_latest[T](by_prefix: dict[str, T], prefix: str, value: T) -> None:
+    by_prefix.pop(prefix, None)
+    by_prefix[prefix] = value
 
 
 def _later_of(position: Position, other: Position | MISSING) -> Position:
