@@ -413,3 +413,17 @@ def test_progress_does_not_go_back_at_a_resume(steps, proxy):
 
     until(lambda: steps.saved(job)["progress"] == "awake")
     assert b"".join(sent).count(b'"progress":') == 1
+
+
+def test_a_rejection_in_a_step_outlasts_an_outage_that_delays_the_last_save(steps):
+    steps.serve(lease_s=3)
+    job = steps.enqueue(run("card", hold(), op("progress", value="declined"), value="x" * 65_535))
+    steps.wait_until_held(job)
+    steps.site.node.kill()
+    steps.open()
+    time.sleep(7)
+    steps.site.node.start()
+    until(steps.site.node.is_ready)
+
+    check_refused(steps, job, "card", "limit")
+    assert steps.steps_run(job) == ["card"]

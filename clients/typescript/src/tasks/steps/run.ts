@@ -55,6 +55,7 @@ export class Run {
   /** A refusal, or an error of the broker. It ends the attempt even if the function catches it. */
   #fault: { error: unknown } | undefined;
   #suspension: Settlement | undefined;
+  #isFinishing = false;
 
   constructor(host: Host, owner: object) {
     this.#host = host;
@@ -73,8 +74,9 @@ export class Run {
     return (this.#captures ??= Captures.of(this.#host.functions));
   }
 
-  /** Whether a step would repeat if the run ended now. */
-  readonly hasUnsavedWork = (): boolean => this.turns.hasOpenSteps || this.#failures.hasUnsavedError;
+  /** Whether a step would repeat if the run ended now. While it finishes, a step's rejection may await its settlement. */
+  readonly hasUnsavedWork = (): boolean =>
+    this.#isFinishing || this.turns.hasOpenSteps || this.#failures.hasUnsavedError;
 
   /** Calls `perform` with the step's saved form, if it has one. That ends the turn through another method here. */
   step<Kind extends StepKind, T>(name: string, kind: Kind, perform: Perform<Kind>, digests?: Digests): Promise<T> {
@@ -336,13 +338,18 @@ export class Run {
    * @throws A refusal, or a step's error from the broker.
    */
   async finish(): Promise<Settlement | undefined> {
-    await this.turns.close();
-    // The resume does not repeat a change in the function of a step.
-    if (this.#suspension) for (const check of this.roundChecks) check();
-    this.reporter.close();
-    const closing = this.saved.flush();
-    // Without a suspension, nothing depends on what is pending.
-    await (this.#suspension ? closing : atMost(LAST_SAVE_MS, closing));
+    this.#isFinishing = true;
+    try {
+      await this.turns.close();
+      // The resume does not repeat a change in the function of a step.
+      if (this.#suspension) for (const check of this.roundChecks) check();
+      this.reporter.close();
+      const closing = this.saved.flush();
+      // Without a suspension, nothing depends on what is pending.
+      await (this.#suspension ? closing : atMost(LAST_SAVE_MS, closing));
+    } finally {
+      this.#isFinishing = false;
+    }
     this.#host.close();
 
     if (this.#fault) throw this.#fault.error;
