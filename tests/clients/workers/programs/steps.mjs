@@ -30,6 +30,11 @@ class Agent {
   _calls = 0;
 }
 
+function send(params, agent) {
+  params.token = "secret";
+  agent.cost++;
+}
+
 class CodedError extends Error {
   name = "CodedError";
 
@@ -162,6 +167,34 @@ class Interpreter {
       }
       return state === 1 ? this.step.done("collected") : state + 1;
     });
+  }
+
+  /** A step that makes a `change` to a variable of the run, which the function returns after the script. */
+  async write({ change, script, fails }) {
+    const [results, by_id, stats] = [[], { since: Date.now(), rows: {} }, new Agent()];
+    const [cache, job, params, agent] = [moduleCache, this.job, {}, new Agent()];
+    const stored = { is_paid: existsSync(job) };
+    let total = 0;
+
+    function write() {
+      if (change === "results") results.push(1);
+      if (change === "by_id") by_id.rows[1] = 1;
+      if (change === "stats") stats.cost++;
+      if (change === "total") total += 1;
+      if (change === "stored") {
+        stored.is_paid = true;
+        writeFileSync(job, "");
+      }
+      if (change === "harmless") {
+        cache.push(1);
+        send(params, agent);
+      }
+      if (fails) throw new CodedError(402);
+    }
+
+    await this.step.run("write", () => write()).catch(() => {});
+    await this.perform(script);
+    return results.length + Object.keys(by_id.rows).length + stats.cost + total + stored.is_paid;
   }
 
   /** A loop with a cursor, in which each page has a run of its own. `name` may have `{page}`. */

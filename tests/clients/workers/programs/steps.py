@@ -217,6 +217,41 @@ class Interpreter:
         blocking = functools.partial(lambda given, state: complete(function(given, state)), module_cache)
         return call(step, "loop", "rounds", functools.partial(function, module_cache) if IS_ASYNC else blocking, 0)
 
+    async def do_write(self, change, script, fails=False):
+        """A step that makes a `change` to a variable of the run, which the function returns after the script."""
+        results, by_id, stats, total, cache = [], {"since": time.time(), "rows": {}}, Stats(), 0, module_cache
+        stored = {"is_paid": os.path.exists(self.job)}
+        params, agent = {}, Agent()
+
+        def send(params, agent):
+            params["token"] = "secret"
+            agent.cost += 1
+
+        def write():
+            nonlocal total
+            match change:
+                case "results":
+                    results.append(1)
+                case "by_id":
+                    by_id["rows"][1] = 1
+                case "stats":
+                    stats.count += 1
+                case "total":
+                    total += 1
+                case "stored":
+                    stored["is_paid"] = True
+                    Path(self.job).touch()
+                case "harmless":
+                    cache.append(1)
+                    send(params, agent)
+            if fails:
+                raise CodedError(402)
+
+        with suppress(CodedError):
+            await call(step, "run", "write", lambda: write())
+        await self.perform(script)
+        return len(results) + len(by_id["rows"]) + stats.count + total + stored["is_paid"]
+
     async def do_pages(self, name, passes=False, fails=False, in_object=False, in_list=False, starts=False):
         """A loop with a cursor, in which each page has a run of its own. `name` may have `{page}`."""
         page, user = await call(step, "load", "page") or 0, "ada"

@@ -42,7 +42,7 @@ export class Steps implements Step {
     checkNames(options, ["use"]);
     if (!["function", "undefined"].includes(typeof options.use)) throw new TypeError("use must be a middleware");
 
-    const digests = this.#run.digestsOf(action);
+    const checks = this.#run.checksOf(action);
     const call = async (fullName: string): Promise<Result> => {
       this.#host.beginStep?.(this.#run.hasUnsavedWork);
       const value = await this.#call(fullName, action as () => unknown, options.use);
@@ -54,9 +54,9 @@ export class Steps implements Step {
       this.#run.overtakes.watch(turn, (order) => {
         this.#saved.setForm(turn.name, { $step: "open", order });
       });
-      return this.#run.perform(turn, () => call(turn.name), digests);
+      return this.#run.perform(turn, () => call(turn.name), checks);
     };
-    return await this.#run.step<"value", T>(name, "value", perform, digests);
+    return await this.#run.step<"value", T>(name, "value", perform, checks);
   }
 
   sleep(name: string, delayMs: number): Promise<void> {

@@ -16,6 +16,13 @@ interface Variable {
   read(): unknown;
 }
 
+/** A variable to which the code of a function seems to write. */
+export interface Written {
+  name: string;
+  /** Returns its current value, and the size and the items of each container in that. */
+  readSlots(): unknown[];
+}
+
 /** Leaves out what outlasts the run: the variables of modules, and those that the task's own functions capture. */
 export class Captures {
   readonly #lastingScopes = new Set<string>();
@@ -80,6 +87,25 @@ export class Captures {
       if (keys.length === 0) return [[name, value]];
       return valuesOf(value, keys).map((member, index) => [`${name}.${keys[index]}`, member]);
     });
+  }
+
+  writtenBy(root: unknown): Written[] {
+    return this.#variablesOf(root)
+      .filter((it) => (mayAssign(it) || mayMutate(it)) && !mayBeShadowed(it))
+      .map((it) => ({ name: it.name, readSlots: () => this.#slotsOf(mayAssign(it) ? it.read() : it.value) }));
+  }
+
+  #slotsOf(value: unknown): unknown[] {
+    const slots = [value];
+    const values = new Set(slots);
+    for (const it of values) {
+      if (this.#lastingValues.has(it as object) || !hasFields(it) || (it !== value && !isContainer(it))) continue;
+      const size = sizeOf(it);
+      const items = slots.length + size <= SLOTS_MAX ? itemsOf(it) : [];
+      slots.push(size, ...items);
+      for (const item of items) if (typeof item === "object") values.add(item);
+    }
+    return slots;
   }
 
   /** Returns a function that names a variable with another value or other contents. Many calls take no longer for large ones. */
@@ -153,7 +179,7 @@ function idOf({ title, variables }: Closure): string {
   return [title, ...Object.keys(variables)].join();
 }
 
-function sourceOf(it: unknown): string {
+export function sourceOf(it: unknown): string {
   return Function.prototype.toString.call(it);
 }
 
@@ -182,6 +208,13 @@ function mayAssign({ name, code }: Variable): boolean {
   const word = wordOf(name);
   const assignment = String.raw`${word}\s*([-+*/%&|^?]*|<<|>>>?|[\w\s,.:]*[\]}][\s\]}]*)=(?![=>])`;
   return new RegExp(String.raw`${assignment}|${word}\s*(\+\+|--|of\b|in\b)|(\+\+|--)\s*${word}`).test(code);
+}
+
+/** Whether the function assigns a member of it, or calls a method that changes a collection. */
+function mayMutate({ name, code }: Variable): boolean {
+  const target = String.raw`(?<!\.)${wordOf(name)}(\s*(\??\.[\w$]+|\[[^\]\n]*\]+))*`;
+  const after = String.raw`([-+*/%&|^?]*=(?![=>])|\+\+|--|\??\.(${MUTATORS})\()`;
+  return new RegExp(String.raw`${target}\s*${after}|(\+\+|--|\bdelete |Object\.assign\()\s*${target}`).test(code);
 }
 
 /** Whether the function seems to have a variable or parameter of its own with that name. */
@@ -262,11 +295,14 @@ export function valuesOf(owner: object, keys: Iterable<string>): unknown[] {
 
 const WORD = /[\p{IDS}$_][\p{IDC}$]*/gu;
 const COMMENT_OR_STRING = /\/\/.*|\/\*[^]*?\*\/|"(\\.|[^"\\\n])*"|'(\\.|[^'\\\n])*'|`(\\[^]|[^`\\])*`/g;
+const MUTATORS = "push|unshift|splice|add|set|pop|shift|delete|clear|sort|reverse|fill";
 const ADVANCING = /^(FileHandle|ReadableStream\w+Reader|Hash|Hmac|(Async)?DisposableStack)$/;
 /** Matches the title of a scope in a function that has a name. */
 const NAMED = /\((?!anonymous\))/;
 /** The number of items that are compared for one variable. Of further containers, only the sizes are. */
 const ITEMS_MAX = 100_000;
+/** As `ITEMS_MAX`, for a variable that is compared around each step. */
+const SLOTS_MAX = 1000;
 /** A variable with more items is compared after the first and last rounds of a run, and only after some others. */
 const ITEMS_PER_ROUND = 100;
 /** The number of functions that one search follows, each with a call of the inspector. */

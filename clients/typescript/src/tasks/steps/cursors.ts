@@ -8,11 +8,10 @@
 import { types } from "node:util";
 
 import { kindOf } from "../../checks.js";
-import { VALUE_MAX } from "../json.js";
 import { canonical } from "../key.js";
 import { isPlain, valuesOf } from "./captures.js";
 import { Refusal } from "./refusal.js";
-import type { Digests, Form } from "./saved/index.js";
+import { withExtra, type Digests, type Form } from "./saved/index.js";
 import { sha256 } from "./saved/names.js";
 
 export class Cursors {
@@ -38,8 +37,8 @@ export class Cursors {
   addTo(form: Form, digests: Digests | undefined): Form {
     if (!digests || Object.keys(digests.inputs).length === 0) return form;
     const cursors = Object.entries(digests.cursors).filter(([name]) => this.unsaved.has(name));
-    const extended = { ...form, digests: { ...digests, cursors: Object.fromEntries(cursors) } };
-    return cursors.length > 0 && Buffer.byteLength(JSON.stringify(extended)) <= VALUE_MAX ? extended : form;
+    if (cursors.length === 0) return form;
+    return withExtra(form, { digests: { ...digests, cursors: Object.fromEntries(cursors) } });
   }
 }
 
@@ -50,6 +49,11 @@ export function checkReplay(name: string, saved: Digests, current: Digests): voi
 
   const problem = `the step "${name}" was saved for other values of the cursor "${cursor}" and of its input "${variable}"`;
   throw new Refusal(`${problem}; put the cursor in its name, or move the step before \`load\``);
+}
+
+/** All other objects share one digest. */
+export function digestOfScalar(value: unknown): string {
+  return digest(outline(value, DEPTH_MAX));
 }
 
 /** The text of a scalar or a time, or of the start of a container. It is empty for any other object. */

@@ -18,6 +18,7 @@ import { hiddenName, Scope } from "./saved/names.js";
 import { SavedValues, type Digests, type Form, type Forms, type SaveOptions } from "./saved/index.js";
 import { hasTransaction } from "./transactions.js";
 import { Turns, type Pause, type Turn } from "./turns.js";
+import { Writes } from "./writes.js";
 
 /** What the function gets from a step, and what must be saved if it goes on after that. */
 export type Ending = ({ value: unknown } | { error: unknown }) & { unsaved?: Unsaved };
@@ -28,6 +29,13 @@ export interface Result extends SaveOptions {
   value: unknown;
   /** Set if only its order may be left to save. */
   isSaved?: boolean;
+}
+
+/** What a replay of a `run` step must check. */
+export interface Checks {
+  /** Identifies its inputs, if it is called between the `load` and the `save` of a cursor. */
+  digests?: Digests;
+  writes?: Writes;
 }
 
 type StepKind = Exclude<keyof Forms, "error" | "open">;
@@ -79,18 +87,19 @@ export class Run {
     this.#isFinishing || this.turns.hasOpenSteps || this.#failures.hasUnsavedError;
 
   /** Calls `perform` with the step's saved form, if it has one. That ends the turn through another method here. */
-  step<Kind extends StepKind, T>(name: string, kind: Kind, perform: Perform<Kind>, digests?: Digests): Promise<T> {
+  step<Kind extends StepKind, T>(name: string, kind: Kind, perform: Perform<Kind>, checks?: Checks): Promise<T> {
     const { scope } = this;
     if (!this.#mayCall(name, scope)) return forever();
-    return this.#step(() => this.#claim(name, "step"), scope, kind, perform, digests);
+    return this.#step(() => this.#claim(name, "step"), scope, kind, perform, checks);
   }
 
-  /** Identifies the inputs of a step's function, if that is called between the `load` and the `save` of a cursor. */
-  digestsOf(action: unknown): Digests | undefined {
-    return this.#cursors.unsaved.size > 0 ? this.#cursors.digestsOf(this.captures.inputsOf(action)) : undefined;
+  checksOf(action: object): Checks {
+    const digests =
+      this.#cursors.unsaved.size > 0 ? this.#cursors.digestsOf(this.captures.inputsOf(action)) : undefined;
+    return { digests, writes: Writes.of(action, this) };
   }
 
-  /** The same check for a start. The broker saves its value, so the digests have a name of their own. */
+  /** Checks the input of a start against the cursors. The broker saves its value, so the digests have a name of their own. */
   async compareInput(step: string, input: unknown, isSaved: boolean): Promise<void> {
     if (this.#cursors.unsaved.size === 0) return;
     const name = hiddenName(step, "input");
@@ -154,7 +163,7 @@ export class Run {
     scope: Scope,
     kind: Kind,
     perform: Perform<Kind>,
-    digests?: Digests,
+    { digests, writes }: Checks = {},
   ): Promise<T> {
     let turn, ending;
     try {
@@ -174,6 +183,7 @@ export class Run {
       ending = await (found?.$step === "error"
         ? this.#replayError(turn, found)
         : perform(turn, found as Forms[Kind] | undefined));
+      if (found) writes?.checkReplay(name, found);
     } catch (error) {
       if (turn) this.turns.remove(turn);
       throw this.fail(error);
@@ -195,7 +205,7 @@ export class Run {
    *
    * @param work Returns a settlement if the job must be suspended first.
    */
-  async perform(turn: Turn, work: () => Promise<Result | Settlement>, digests?: Digests): Promise<Ending> {
+  async perform(turn: Turn, work: () => Promise<Result | Settlement>, checks: Checks = {}): Promise<Ending> {
     if (this.#host.isOutOfTime(this.#longestMs)) this.#suspend(RELEASE);
     if (this.#suspension) return this.#abandon(turn);
     this.turns.start(turn, turn.saved);
@@ -208,7 +218,7 @@ export class Run {
     } catch (error) {
       this.#host.throwIfStopped();
       if (error instanceof Refusal) throw error;
-      const form = errorForm(turn.name, error, (it) => this.#cursors.addTo(it, digests));
+      const form = errorForm(turn.name, error, (it) => this.#annotate(it, checks));
       return { error, unsaved: await this.defer(turn, form, [error]) };
     } finally {
       this.#performing--;
@@ -221,7 +231,11 @@ export class Run {
 
     // The step's function may have begun a transaction on a provided connection.
     this.#checkNoTransaction(turn.name, undefined);
-    return this.complete(turn, { ...result, form: this.#cursors.addTo(result.form, digests) });
+    return this.complete(turn, { ...result, form: this.#annotate(result.form, checks) });
+  }
+
+  #annotate(form: Form, { digests, writes }: Checks): Form {
+    return this.#cursors.addTo(writes?.addTo(form) ?? form, digests);
   }
 
   /** Saves a new value, and then lets the function have it. */

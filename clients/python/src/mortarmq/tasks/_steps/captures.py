@@ -60,9 +60,12 @@ class Captures:
     def variables_of(self, function: object) -> list[Variable]:
         """Includes the arguments of a `partial`, and the variables of the local functions that it captures."""
         self._lasting |= {id(it): it for it in [variables.get(name) for variables, name in self._lazy_imports]}
-        return [it for it in self._walk(function, set(), is_of_task=False) if id(it.cell) not in self._lasting]
+        return [it for it in self._walk(function, set(), is_of_task=False) if not self.is_lasting(it)]
 
-    def contents_of(self, value: object) -> list[tuple[Any, int, list[object] | None]]:
+    def is_lasting(self, variable: Variable) -> bool:
+        return id(variable.cell) in self._lasting
+
+    def contents_of(self, value: object, items_max: int = _ITEMS_MAX) -> list[tuple[Any, int, list[object] | None]]:
         """Each container of the run in a value, with its size, and its items while there are few."""
         contents: list[tuple[Any, int, list[object] | None]] = []
         values: list[Any] = [value]
@@ -71,7 +74,7 @@ class Captures:
             kind: type = type(it)
             if _is_container(kind) and id(it) not in self._lasting and id(it) not in seen:
                 seen.add(id(it))
-                items = _items_of(it) if len(values) + _size_of(it) <= _ITEMS_MAX else None
+                items = _items_of(it) if len(values) + _size_of(it) <= items_max else None
                 contents.append((it, _size_of(it), items))
                 values += items or ()
         return contents
@@ -139,12 +142,12 @@ class Snapshot:
         """The name of a variable that has another value or other contents. No iterator shows if it has advanced."""
         self._rounds += 1
         for variable, value, is_iterator, contents, interval in self._variables:
-            if is_iterator or not _is_same(variable.value, value):
+            if is_iterator or not is_same(variable.value, value):
                 return variable.name
             for container, size, items in contents if is_last or self._rounds % interval == 0 else ():
                 if _size_of(container) != size:
                     return variable.name
-                if items and not all(map(_is_same, _items_of(container), items, strict=False)):
+                if items and not all(map(is_same, _items_of(container), items, strict=False)):
                     return variable.name
         return None
 
@@ -192,6 +195,6 @@ def _slots_of(kind: type) -> list[str]:
     return [name for base in kind.__mro__ for name, it in vars(base).items() if type(it) is MemberDescriptorType]
 
 
-def _is_same(first: object, second: object) -> bool:
+def is_same(first: object, second: object) -> bool:
     """Python may create a new object for an equal number or text."""
     return first is second or (type(first) is type(second) and type(first) in (int, float, str) and first == second)

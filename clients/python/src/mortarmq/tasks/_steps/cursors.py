@@ -7,17 +7,14 @@ in the same way, so a refusal also needs an input that differs.
 import hashlib
 import json
 from collections.abc import Mapping
-from contextlib import suppress
 from datetime import date
 from decimal import Decimal
 from itertools import islice
 from typing import Any, TypedDict, cast
 from uuid import UUID
 
-from ..._retry import encode_json
 from ...errors import Reject
-from .._worker.protocol import VALUE_BYTES_MAX
-from .saved import MISSING
+from .saved import MISSING, with_extra
 
 _SCALARS = (type(None), int, float, str, bytes, date, Decimal, UUID)
 _ITEMS_MAX = 10
@@ -53,12 +50,7 @@ class Cursors:
         if not digests or not digests["inputs"]:
             return record
         cursors = {name: it for name, it in digests["cursors"].items() if name in self.unsaved}
-        extended = record | {"digests": {"cursors": cursors, "inputs": digests["inputs"]}}
-        # The save itself refuses a value without a JSON form.
-        with suppress(TypeError, ValueError, RecursionError):
-            if cursors and len(encode_json(extended).encode()) <= VALUE_BYTES_MAX:
-                return extended
-        return record
+        return with_extra(record, digests={"cursors": cursors, "inputs": digests["inputs"]}) if cursors else record
 
 
 def check_replay(name: str, saved: Digests, current: Digests) -> None:
@@ -67,6 +59,11 @@ def check_replay(name: str, saved: Digests, current: Digests) -> None:
     if cursor and variable:
         problem = f"the step {name!r} was saved for other values of the cursor {cursor!r} and of its input {variable!r}"
         raise Reject(f"{problem}; put the cursor in its name, or move the step before `load`")
+
+
+def digest_of_scalar(value: object) -> str:
+    """All other objects share one digest."""
+    return _digest(_outline(value, _DEPTH_MAX))
 
 
 def _outline(value: object, depth: int = 0) -> str:

@@ -18,11 +18,15 @@ from .._runner.execution import current_execution
 from ..middleware import Middleware, RunningJob, provided_parameters
 from .base import Tentative
 from .cancels import saving_cancel, wait_for_cancel
-from .cursors import Digests, check_replay
+from .cursors import check_replay
 from .errors import cannot_restore, class_of, encode_error, restore_error
 from .open_step import AsyncStep, Ending, OpenStep, inside_run
 from .saved import MISSING
 from .transactions import Watch, check_no_transaction
+from .writes import Writes
+
+type Annotate = Callable[[dict[str, Any]], dict[str, Any]]
+"""Follows a step's function, and adds to its record what a later run must check."""
 
 
 async def run(step: OpenStep, call: functools.partial[Any], converter: Converter) -> Ending:
@@ -35,18 +39,26 @@ async def run(step: OpenStep, call: functools.partial[Any], converter: Converter
         if digests and saved is not MISSING and "digests" in saved:
             check_replay(step.name, saved["digests"], digests)
 
+        writes = Writes(step.steps, call.func)
+
+        def annotate(record: dict[str, Any]) -> dict[str, Any]:
+            return cursors.add_to(writes.add_to(record), digests)
+
         if saved is MISSING:
             await step.steps.release_if_stopping(step)
             with saving_cancel(step):
-                value, error = await _call_and_save(step, call, provided, converter, digests)
+                value, error = await _call_and_save(step, call, provided, converter, annotate)
             if error is not None:
-                return await fail(step, error, digests)
+                return await fail(step, error, annotate)
         elif saved["$step"] == "canceled":
             await wait_for_cancel(step, saved["ms"])
         elif saved["$step"] == "error":
-            return await replay_error(step, saved)
+            ending = await replay_error(step, saved)
+            writes.check_replay(step.name, saved)
+            return ending
         else:
             await step.replay(saved)
+            writes.check_replay(step.name, saved)
             value = saved["value"]
 
         try:
@@ -56,12 +68,12 @@ async def run(step: OpenStep, call: functools.partial[Any], converter: Converter
             raise Reject(f"the saved value of {step.name!r} does not fit its annotation: {problem}; {remedy}") from None
 
 
-async def fail(step: OpenStep, error: Exception, digests: Digests | None = None) -> Ending:
+async def fail(step: OpenStep, error: Exception, annotate: Annotate = dict) -> Ending:
     """Keeps the error until the function goes past it."""
     steps = step.steps
     steps.check_lease()
     # A handler may change the error.
-    record = steps.cursors.add_to({"$step": "error", **encode_error(error)}, digests)
+    record = annotate({"$step": "error", **encode_error(error)})
 
     await steps.order.place(step, None, has_failed=True)
     await steps.order.take_turn(step)
@@ -122,7 +134,7 @@ async def _call_and_save(
     call: Callable[..., Any],
     provided: Mapping[str, Middleware],
     converter: Converter,
-    digests: Digests | None,
+    annotate: Annotate,
 ) -> Ending:
     step.deadline = await step.find_deadline()
     await step.steps.confirm_lease(step)
@@ -145,7 +157,7 @@ async def _call_and_save(
     # Many connections begin their transaction only at the first statement.
     check_no_transaction(step.name)
 
-    record = steps.cursors.add_to({"$step": "value", "value": value}, digests)
+    record = annotate({"$step": "value", "value": value})
     try:
         await steps.order.place(step, record)
         await step.offload(steps.values.flush)

@@ -4,6 +4,7 @@ import json
 import threading
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import suppress
 from typing import TYPE_CHECKING, Any, NamedTuple, cast
 
 from ..._operations import Operation, path, start_children
@@ -317,6 +318,15 @@ class SavedValues(Values):
             pass
         except MortarMQError as error:
             self._execution.log.warning("cannot save its progress: %s", error.args[0])
+
+
+def with_extra(record: dict[str, Any], **fields: object) -> dict[str, Any]:
+    """Adds what only serves a check, unless the step's value leaves no room for it."""
+    # The save itself refuses a value without a JSON form.
+    with suppress(TypeError, ValueError, RecursionError):
+        if len(encode_json(record | fields).encode()) <= VALUE_BYTES_MAX:
+            return record | fields
+    return record
 
 
 def _children_record(ids: list[str], digest: str | None) -> dict[str, Any]:

@@ -121,7 +121,7 @@ export class SavedValues {
     if (order && !hasRoom) this.set(hiddenName(name, "order"), order);
     if (isStarted) return;
 
-    const isPlain = form.$step === "value" && !form.digests && !isTagged(form.value);
+    const isPlain = form.$step === "value" && !form.digests && !form.wrote && !isTagged(form.value);
     this.set(name, hasRoom ? form : isPlain ? form.value : unordered, options);
   }
 
@@ -262,9 +262,17 @@ export interface Digests {
 interface Common {
   /** Set for a `run` step between the `load` and the `save` of a cursor. */
   digests?: Digests;
+  /** Set for a `run` step that has changed a variable of its run: the slot in that, and a digest of its old value. */
+  wrote?: [variable: string, slot: number, digest: string];
   order?: Order;
   /** Set if only the steps of other branches have begun since the function got the step's error. */
   tentative?: true;
+}
+
+/** Adds what only serves a check, unless the step's value leaves no room for it. */
+export function withExtra(form: Form, fields: Common): Form {
+  const extended = { ...form, ...fields };
+  return Buffer.byteLength(JSON.stringify(extended)) <= VALUE_MAX ? extended : form;
 }
 
 /** A retry would repeat the step's work and fail in the same way, so the job is dead at once. */
