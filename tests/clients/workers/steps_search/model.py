@@ -51,6 +51,8 @@ class Model:
         self.follow_ups: set[str] = set()
         self.refusals: set[str] = {IN_TRANSACTION} if program.get("in_transaction") else set()
         """Patterns of the documented errors of which this program may die."""
+        self.orphaned_points: set[str] = set()
+        """The points of the branches that go on after a sibling's error has ended their `together`."""
         self.result: list | None = None
         """None if the job must die."""
         self._started: dict[str, dict] = {}
@@ -143,7 +145,9 @@ class Model:
 
         if len(failures) > 1 or any([it["do"] for it in branch] != ["run"] for branch in op["branches"]):
             raise InvalidProgram("timing decides how far the other branches get")
-        self.optional_calls |= {step["name"] + scope.rounds for (step,) in op["branches"] if not step.get("fails")}
+        orphans = {step["name"] + scope.rounds for (step,) in op["branches"] if not step.get("fails")}
+        self.optional_calls |= orphans
+        self.orphaned_points |= {f"{side} {key}" for key in orphans for side in ("before", "after")}
         raise failures[0]
 
     def _race(self, op: dict, key: str, scope: _Scope) -> bool:

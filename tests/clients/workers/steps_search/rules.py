@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
-from .model import Model
+from .model import TWO_PAUSES, Model
 
 MAX_ATTEMPTS = 4
 """As the programs declare it."""
@@ -57,8 +57,14 @@ def _check_end(case: Case) -> Iterator[Violation]:
     elif case.status["cause"] != "rejected":
         if error != "lease_expired" or case.expired_leases < MAX_ATTEMPTS:
             yield Violation("dead only after its last attempt", error)
-    elif not any(re.search(pattern, error) for pattern in case.model.refusals):
+    elif not any(re.search(pattern, error) for pattern in _refusals_of(case)):
         yield Violation("dead without the documented error", error)
+
+
+def _refusals_of(case: Case) -> set[str]:
+    """A sleep that the search adds to an orphaned branch can meet the program's next one."""
+    is_beside_program = case.kind == "suspension" and case.point in case.model.orphaned_points
+    return case.model.refusals | ({TWO_PAUSES} if is_beside_program else set())
 
 
 def _check_path(case: Case) -> Iterator[Violation]:

@@ -95,6 +95,17 @@ def test_ends(program, status, rule):
     assert rule_broken_by(program, "1 call card, 1 call a card", **status) == rule
 
 
+@pytest.mark.parametrize(
+    ("kind", "point", "is_allowed"),
+    [("suspension", "after a", True), ("suspension", "after card", False), ("kill", "after a", False)],
+)
+def test_only_a_sleep_in_an_orphaned_branch_can_meet_another(kind, point, is_allowed):
+    together = {"do": "together", "name": "both", "branches": [RUN["body"], [DECLINED]]}
+    program = {"body": [{"do": "try", "name": "try", "body": [together], "handler": []}]}
+    case = Case(0, program, Model(program), kind, point, status=DEAD | {"last_error": "two sleeps or waits at once"})
+    assert (check(case) is None) is is_allowed
+
+
 def test_the_short_run_has_every_operation():
     table = json.dumps([draw(seed) for seed in SHORT_SEEDS])
     operations = "run sleep sleep_until follow_up try repeat cursor loop together race start map wait cancel"
