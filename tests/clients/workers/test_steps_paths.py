@@ -188,9 +188,28 @@ def test_a_loop_that_lost_a_race_loses_again(steps, rival):
     assert winner_in_a_resume(steps, seq(race, run("next", op("open", gate="won"))))[0] in (["fast", None], [None, "x"])
 
 
-def test_a_loop_that_won_a_race_wins_again(steps):
-    fast = seq(op("work", ms=300), loop("rounds", 2, run("poll")), op("open", gate="rounds ended"))
-    assert winner_in_a_resume(steps, op("race", script=[after("rounds", "slow"), fast], keep=True)) == [None, 2, None]
+@pytest.mark.parametrize("last", ["loop", "rival"], ids="the {} begins last".format)
+def test_a_loop_that_won_a_race_wins_again(steps, last):
+    delays = {name: op("work", ms=300 if name == last else 0) for name in ("loop", "rival")}
+    rounds = loop("rounds", 1, run("poll"), op("work", ms=600))
+    racers = [
+        seq(delays["rival"], after("rounds", "slow")),
+        seq(delays["loop"], rounds, op("open", gate="rounds ended")),
+    ]
+    assert winner_in_a_resume(steps, op("race", script=racers, keep=True)) == [None, 1, None]
+
+
+def test_a_loop_that_lost_against_a_timer_and_has_not_ended_loses_after_a_kill(steps):
+    steps.serve()
+    race = op("race", script=[loop("rounds", 1, hold()), seq(op("work", ms=400), text(1))], keep=True)
+    assert winner_after_a_kill(steps, race, []) == [None, "x"]
+
+
+def test_a_loop_that_lost_against_a_step_and_has_not_ended_loses_after_a_kill(steps):
+    steps.serve()
+    steps.open("nothing ended")
+    race = op("race", script=[loop("rounds", 1, after("nothing", "poll"), hold()), after("poll", "fast")], keep=True)
+    assert winner_after_a_kill(steps, race, []) == ["fast", None]
 
 
 def test_a_step_that_lost_against_a_timer_loses_again_after_a_resume_has_missed_a_step(steps):

@@ -15,8 +15,6 @@ import { findOutcomes, isPermanent, restore, setOutcomes, type Outcome } from ".
 import { Refusal } from "./refusal.js";
 import { Run, type Ending, type Perform, type Result } from "./run.js";
 import { toJson, type Forms, type SavedValues } from "./saved/index.js";
-import { hiddenName } from "./saved/names.js";
-import type { Order } from "./turns.js";
 import { awaitOutcomes } from "./wait.js";
 
 export class Steps implements Step {
@@ -245,15 +243,7 @@ export class Steps implements Step {
       if (call === "start") await this.#run.compareInput(turn.name, inputs[0], saved !== undefined);
 
       // The broker saves the value, so the order has a name of its own.
-      const orderName = hiddenName(turn.name, "order");
-      await this.#saved.fetch(orderName);
-      const order = await this.#run.overtakes.resolve(
-        saved?.order ?? (this.#saved.get(orderName) as Order | undefined),
-      );
-      turn.saved = order;
-      this.#run.overtakes.watch(turn, (later) => {
-        this.#saved.set(orderName, later);
-      });
+      const order = await this.#run.overtakes.watchApart(turn, saved?.order);
 
       if (saved) {
         if (call === "map") checkInputs(turn.name, saved, inputs);

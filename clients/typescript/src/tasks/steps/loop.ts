@@ -43,6 +43,8 @@ export async function loop(
     outer.prefixOf(name);
     if (saved && "done" in saved) return run.replay(turn, saved, { done: saved.done });
     const state = saved ? saved.state : toJson(turn.name, initial);
+    // Each round replaces the loop's value, so the steps that overtake it are saved apart.
+    await run.overtakes.watchApart(turn);
     run.turns.beginLoop(turn);
     return { value: { state, turn } };
   });

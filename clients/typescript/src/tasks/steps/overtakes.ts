@@ -46,6 +46,17 @@ export class Overtakes {
     };
   }
 
+  /** As `watch`, with the order under a name of its own. Returns the order of an earlier run. */
+  async watchApart(turn: Turn, own?: Order): Promise<Order | undefined> {
+    const name = hiddenName(turn.name, "order");
+    await this.#saved.fetch(name);
+    turn.saved = await this.resolve(own ?? (this.#saved.get(name) as Order | undefined));
+    this.watch(turn, (later) => {
+      this.#saved.set(name, later);
+    });
+    return turn.saved;
+  }
+
   /** Completes an order that `watch` has saved. */
   async resolve(order: Order | undefined): Promise<Order | undefined> {
     if (!order?.latest) return order;

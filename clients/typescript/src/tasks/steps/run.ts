@@ -148,7 +148,7 @@ export class Run {
       (turn) => {
         const value = encode(turn);
         this.reporter.release();
-        this.turns.start(turn);
+        this.turns.start(turn, turn.saved);
         return this.complete(turn, { form: { $step: "loop", ...value }, value, drop: round.prefix });
       },
     );

@@ -70,6 +70,7 @@ export class Turn {
     this.openedAt = first.openedAt;
     this.overlaps ||= first.overlaps;
     this.begun = first.begun;
+    this.saved = first.saved;
   }
 
   get order(): Order | undefined {
@@ -273,21 +274,18 @@ export class Turns {
   #overtake(turn: Turn): void {
     for (const other of this.#open) {
       // The steps of a round do not begin again once it has ended.
-      if (!other.prefix.startsWith(turn.prefix)) continue;
-      other.begun = [...other.begun.slice(1 - BEGUN_MAX), turn.name];
-      if (!other.onOvertaken) continue;
-      other.onOvertaken(turn);
-      turn.hasOvertaken = true;
+      if (other.prefix.startsWith(turn.prefix)) markOvertaken(other, turn);
     }
   }
 
-  #overlapLoops({ name, prefix }: Turn): void {
+  #overlapLoops(turn: Turn): void {
+    const { name, prefix } = turn;
     // The wait at the end of a round has the prefix of its loop, but is dropped with the round.
     if (name.startsWith("$", prefix.length)) return;
     for (const loop of this.#loops) {
       if (loop.name === name || !loop.prefix.startsWith(prefix)) continue;
       loop.overlaps = true;
-      if (!this.#isReacting) loop.begun = [...loop.begun.slice(1 - BEGUN_MAX), name];
+      if (!this.#isReacting) markOvertaken(loop, turn);
     }
   }
 
@@ -392,6 +390,13 @@ export class Turns {
       this.#cancelSuspension = clearTimeout.bind(undefined, setTimeout(act, LINGER_MS));
     }
   }
+}
+
+function markOvertaken(turn: Turn, overtaker: Turn): void {
+  turn.begun = [...turn.begun.slice(1 - BEGUN_MAX), overtaker.name];
+  if (!turn.onOvertaken) return;
+  turn.onOvertaken(overtaker);
+  overtaker.hasOvertaken = true;
 }
 
 function proceed(turn: Turn): void {

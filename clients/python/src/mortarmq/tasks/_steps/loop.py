@@ -13,6 +13,7 @@ from .._runner.execution import Suspension
 from .captures import Snapshot
 from .children import JOBS_MAX
 from .open_step import POLL_INTERVAL, Ending, OpenStep, Round, current_round
+from .outcomes import hidden_name
 from .run import call_function, encode_value
 from .saved import MISSING
 
@@ -33,7 +34,17 @@ async def loop(step: OpenStep, function: Callable[[Any], Any], state: object) ->
             record = _record_of(step, state)
         elif "done" in record:
             await step.replay(record)
+            return Ending(record["done"])
 
+        # Each round replaces the loop's value, so the steps that overtake it are saved apart.
+        step.record_name = hidden_name(step, "order")
+        earlier = await step.read(step.record_name)
+
+    async with step.steps.order.in_rounds(step, None if earlier is MISSING else earlier["overtaken"]):
+        return await _run_rounds(step, function, record)
+
+
+async def _run_rounds(step: OpenStep, function: Callable[[Any], Any], record: dict[str, Any]) -> Ending:
     snapshot = Snapshot(step.steps.captures, function)
     while "done" not in record:
         this_round = Round(step.steps, f"{step.prefix}${step.own_name}/", step.round)
@@ -75,6 +86,9 @@ async def _end(step: OpenStep, this_round: Round, result: object) -> dict[str, A
     while any(it.name.startswith(this_round.prefix) for it in steps.open.copy()):
         steps.check_lease()
         await step.sleep(POLL_INTERVAL)
+    if isinstance(result, Done):
+        # A saved result may still be waiting for a step of this round, which is about to be forgotten.
+        await steps.order.hold_new_result(step)
     steps.forget(this_round)
 
     save = type(step)(steps, step.own_name, is_hidden=True)

@@ -14,7 +14,8 @@ import secrets
 import threading
 import time
 from collections import defaultdict
-from collections.abc import Callable, Hashable
+from collections.abc import AsyncIterator, Callable, Hashable
+from contextlib import asynccontextmanager
 from typing import TYPE_CHECKING, Any, NotRequired, TypedDict
 
 from .saved import MISSING
@@ -118,7 +119,7 @@ class Order:
             self.threads.add(step.branch)
             self._burst[step] = None
             for name in list(self._held) if self._is_obsolete else [step.name]:
-                self._ahead |= dict.fromkeys(self._open.intersection(self._held.pop(name, ())))
+                self._ahead |= {it: None for it in self._held.pop(name, ()) if it.open_record}
             self._replaying.add(step)
             self._has_ended[step.name] = False
             self._last_begun = step.name
@@ -167,9 +168,28 @@ class Order:
             if len(self._open) > 1:
                 self._put_unordered()
 
+    @asynccontextmanager
+    async def in_rounds(self, loop: OpenStep, earlier: Position | None) -> AsyncIterator[None]:
+        """A loop is not open during its rounds, but it can be overtaken like any step without a result."""
+        with self._lock:
+            self._burst[loop] = None
+        try:
+            await self.await_result(loop, {"$step": "open"}, earlier)
+            yield
+        finally:
+            with self._lock:
+                self._stop_awaiting(loop)
+
+    async def hold_new_result(self, step: OpenStep) -> None:
+        """Returns when all that came before it in an earlier run has happened again."""
+        await self._hold_overtaken(step)
+        await self._wait(step, lambda: _NO_REPLAY if self._replaying else None)
+
     def end_loop(self, step: OpenStep) -> None:
         """Queues the value of a loop. A later run skips the rounds, so only its position shows what has come first."""
         with self._lock:
+            for other in self._open:
+                other.has_begun_beside_others = True
             self._open.add(step)
             position = self._position(step, self._after.get(step.prefix, []))
             if len(self._open) > 1 or position["after"] or position["begun"] != step.name:
@@ -209,8 +229,7 @@ class Order:
     async def place(self, step: OpenStep, record: dict[str, Any] | None, *, has_failed: bool = False) -> None:
         """Queues a result that is new in this run, behind all saved ones. It puts the `record`, if there is one."""
         self.stop_replaying(step)
-        await self._hold_overtaken(step)
-        await self._wait(step, lambda: _NO_REPLAY if self._replaying else None)
+        await self.hold_new_result(step)
         self.put_now(step, record, has_failed=has_failed)
 
     def put_now(self, step: OpenStep, record: dict[str, Any] | None, *, has_failed: bool = False) -> None:
