@@ -333,23 +333,25 @@ def test_a_start_that_won_before_its_rival_began_wins_after_a_slow_read(steps, p
     assert steps.result(job)[0] == steps.saved(job)["one"]["ids"][0]
 
 
-WRITES = ("results", "by_id", "stats", "total")
+WRITES = ("results", "by_id", "stats", "total", "rows", "pages")
 
 
 @pytest.mark.parametrize("fails", [False, True])
 def test_a_resume_that_would_lack_what_a_step_has_written_to_a_variable_is_refused(steps, fails):
     steps.serve()
+    # All steps of the interpreter have the same code, so what is known of this one must not apply to the others.
+    steps.result(steps.enqueue(op("write", change="nothing", script=[])))
     jobs = steps.enqueue_all([[op("write", change=it, fails=fails, script=[sleep("nap", 300)])] for it in WRITES])
     for variable, job in zip(WRITES, jobs, strict=True):
-        check_refused(steps, job, "write", variable, "has changed", "return")
+        check_refused(steps, job, "write", variable, "this resume", "outside")
 
 
 def test_a_step_may_change_what_no_resume_lacks(steps):
     steps.serve()
     uninterrupted = [op("write", change=it, script=[run("next")]) for it in WRITES]
-    resumed = [op("write", change=it, script=[sleep("nap", 300)]) for it in ("stored", "harmless")]
+    resumed = [op("write", change=it, script=[sleep("nap", 300)]) for it in ("stored", "returned", "harmless")]
     jobs = steps.enqueue_all([[it] for it in uninterrupted + resumed])
-    assert [steps.result(job) for job in jobs] == [[1]] * 5 + [[0]]
+    assert [steps.result(job) for job in jobs] == [[1]] * len(WRITES) + [[1], [1], [0]]
 
 
 def test_a_time_that_has_passed_means_now(steps):

@@ -28,11 +28,14 @@ class Agent {
   history = [];
   cost = 0;
   _calls = 0;
+
+  add() {
+    this.cost++;
+  }
 }
 
-function send(params, agent) {
+function send(params) {
   params.token = "secret";
-  agent.cost++;
 }
 
 class CodedError extends Error {
@@ -173,28 +176,38 @@ class Interpreter {
   async write({ change, script, fails }) {
     const [results, by_id, stats] = [[], { since: Date.now(), rows: {} }, new Agent()];
     const [cache, job, params, agent] = [moduleCache, this.job, {}, new Agent()];
-    const stored = { is_paid: existsSync(job) };
+    const stored = { payments: existsSync(job) ? [1] : [] };
+    const [rows, lookups] = [[{ n: 0 }], new Map()];
+    const pages = change === "pages" ? [1, 2].values() : undefined;
     let total = 0;
 
     function write() {
-      if (change === "results") results.push(1);
+      if (change === "results" || change === "returned") results.push(1);
       if (change === "by_id") by_id.rows[1] = 1;
       if (change === "stats") stats.cost++;
       if (change === "total") total += 1;
+      if (change === "rows") for (const row of rows) row.n = 1;
+      if (change === "pages") pages.next();
       if (change === "stored") {
-        stored.is_paid = true;
+        stored.payments = [1];
         writeFileSync(job, "");
       }
       if (change === "harmless") {
         cache.push(1);
-        send(params, agent);
+        send(params);
+        agent.add();
+        lookups.set("price", 1);
       }
       if (fails) throw new CodedError(402);
+      return change === "returned" ? results : undefined;
     }
 
-    await this.step.run("write", () => write()).catch(() => {});
+    const action = change === "nothing" ? () => {} : write;
+    const returned = await this.step.run("write", () => action()).catch(() => {});
     await this.perform(script);
-    return results.length + Object.keys(by_id.rows).length + stats.cost + total + stored.is_paid;
+    record("wrote", { job, cost: agent.cost, params });
+    const changes = (returned ?? results).length + Object.keys(by_id.rows).length + stats.cost + total + rows[0].n;
+    return changes + stored.payments.length + (pages ? pages.next().value - 1 : 0);
   }
 
   /** A loop with a cursor, in which each page has a run of its own. `name` may have `{page}`. */

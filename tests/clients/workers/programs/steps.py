@@ -50,6 +50,9 @@ class Agent:
     def __init__(self):
         self.history, self.cost, self._calls = [], 0, 0
 
+    def update(self):
+        self.cost += 1
+
 
 class CodedError(Exception):
     def __init__(self, code):
@@ -220,17 +223,17 @@ class Interpreter:
     async def do_write(self, change, script, fails=False):
         """A step that makes a `change` to a variable of the run, which the function returns after the script."""
         results, by_id, stats, total, cache = [], {"since": time.time(), "rows": {}}, Stats(), 0, module_cache
-        stored = {"is_paid": os.path.exists(self.job)}
-        params, agent = {}, Agent()
+        stored = {"payments": [1] if os.path.exists(self.job) else []}
+        params, agent, rows, lookups = {}, Agent(), [{"n": 0}], {}
+        pages = iter([1, 2]) if change == "pages" else None
 
-        def send(params, agent):
+        def send(params):
             params["token"] = "secret"
-            agent.cost += 1
 
         def write():
             nonlocal total
             match change:
-                case "results":
+                case "results" | "returned":
                     results.append(1)
                 case "by_id":
                     by_id["rows"][1] = 1
@@ -238,19 +241,30 @@ class Interpreter:
                     stats.count += 1
                 case "total":
                     total += 1
+                case "rows":
+                    for row in rows:
+                        row["n"] = 1
+                case "pages":
+                    next(pages)
                 case "stored":
-                    stored["is_paid"] = True
+                    stored["payments"] = [1]
                     Path(self.job).touch()
                 case "harmless":
                     cache.append(1)
-                    send(params, agent)
+                    send(params)
+                    agent.update()
+                    lookups["price"] = 1
             if fails:
                 raise CodedError(402)
+            return results if change == "returned" else None
 
+        action = (lambda: None) if change == "nothing" else write
         with suppress(CodedError):
-            await call(step, "run", "write", lambda: write())
+            results = await call(step, "run", "write", lambda: action()) or results
         await self.perform(script)
-        return len(results) + len(by_id["rows"]) + stats.count + total + stored["is_paid"]
+        record("wrote", job=self.job, cost=agent.cost, params=params)
+        changes = [len(results), len(by_id["rows"]), stats.count, total, rows[0]["n"], len(stored["payments"])]
+        return sum(changes) + (next(pages) - 1 if pages else 0)
 
     async def do_pages(self, name, passes=False, fails=False, in_object=False, in_list=False, starts=False):
         """A loop with a cursor, in which each page has a run of its own. `name` may have `{page}`."""

@@ -6,21 +6,25 @@ import { types } from "node:util";
 
 import { kindOf } from "../../checks.js";
 import { scopesOf, type Closure } from "./closures.js";
+import { codeOf, mayAdvance, mayAssign, mayAssignMember, mayBeShadowed, mayMutate } from "./sources.js";
+import { namesIn, sourceOf, WORD, wordOf, type Mention } from "./sources.js";
 
-interface Variable {
-  name: string;
+interface Variable extends Mention {
   value: unknown;
-  /** The source of the function that captures it, without comments and strings. */
-  code: string;
+  /** That of the function that captures it. */
+  source: string;
   /** Returns its current value, which takes a call of the inspector. */
   read(): unknown;
 }
 
-/** A variable to which the code of a function seems to write. */
-export interface Written {
-  name: string;
-  /** Returns its current value, and the size and the items of each container in that. */
-  readSlots(): unknown[];
+/** What the code of a function seems to do to the variables of its run. */
+export interface Uses {
+  /** `readSlots` returns the current value, and the size and the items of each container in that. */
+  written: { name: string; readSlots(): unknown[] }[];
+  /** The name of an iterator that it advances. */
+  advanced: string | undefined;
+  /** Whether it captures a function, so that the same code may do something else at its next call. */
+  isWrapper: boolean;
 }
 
 /** Leaves out what outlasts the run: the variables of modules, and those that the task's own functions capture. */
@@ -62,14 +66,15 @@ export class Captures {
     const functions = new Set([root]);
     for (const it of functions) {
       if (this.#lastingValues.has(it as object)) continue;
-      const code = codeOf(sourceOf(it));
+      const source = sourceOf(it);
+      const code = codeOf(source);
       const scopes = this.#scopesOfRun(it);
 
       for (const name of namesIn(code)) {
         const depth = scopes.findIndex(({ variables }) => name in variables);
         if (depth < 0) continue;
         const value = scopes[depth]?.variables[name];
-        found.push({ name, value, code, read: () => scopesOf(it)[depth]?.variables[name] });
+        found.push({ name, value, source, code, read: () => scopesOf(it)[depth]?.variables[name] });
         if (typeof value === "function" && functions.size < FUNCTIONS_MAX) functions.add(value);
       }
     }
@@ -89,10 +94,27 @@ export class Captures {
     });
   }
 
-  writtenBy(root: unknown): Written[] {
-    return this.#variablesOf(root)
-      .filter((it) => (mayAssign(it) || mayMutate(it)) && !mayBeShadowed(it))
-      .map((it) => ({ name: it.name, readSlots: () => this.#slotsOf(mayAssign(it) ? it.read() : it.value) }));
+  usesOf(root: unknown): Uses {
+    const variables = this.#variablesOf(root).filter((it) => !mayBeShadowed(it));
+    const isWritten = (it: Variable): boolean =>
+      mayAssign(it) || mayAssignMember(it) || (isContainer(it.value) && mayMutate(it));
+    const isAdvanced = (it: Variable): boolean =>
+      isIterator(it.value) && !this.#lastingValues.has(it.value) && mayAdvance(it);
+
+    return {
+      written: variables
+        .filter((it) => isWritten(it) && this.#isShared(it))
+        .map((it) => ({ name: it.name, readSlots: () => this.#slotsOf(mayAssign(it) ? it.read() : it.value) })),
+      advanced: variables.find(isAdvanced)?.name,
+      isWrapper: variables.some(({ value }) => typeof value === "function"),
+    };
+  }
+
+  /** Whether an outer function names it besides its declaration. Otherwise it is private, like a cache. */
+  #isShared({ name, source }: Variable): boolean {
+    const word = new RegExp(String.raw`(?<!\w\.)${wordOf(name)}`, "g");
+    const outer = this.#sources.values().filter((it) => it.includes(source));
+    return outer.some((it) => (codeOf(it.replace(source, "")).match(word)?.length ?? 0) > 1);
   }
 
   #slotsOf(value: unknown): unknown[] {
@@ -179,56 +201,6 @@ function idOf({ title, variables }: Closure): string {
   return [title, ...Object.keys(variables)].join();
 }
 
-export function sourceOf(it: unknown): string {
-  return Function.prototype.toString.call(it);
-}
-
-/** Removes comments and strings, except the expressions in a template. */
-function codeOf(source: string): string {
-  return source.replace(COMMENT_OR_STRING, (text) =>
-    text.startsWith("`")
-      ? ` ${
-          text
-            .match(/(?<=\$)\{[^}]*/g)
-            ?.join(";")
-            .replaceAll("{", "(") ?? ""
-        } `
-      : " ",
-  );
-}
-
-/** A scope also has the variables that only other functions use. This omits the names of properties. */
-function namesIn(code: string): Set<string> {
-  const withoutProperties = code.replace(/(?<!\.)\.\s*[\p{IDC}$]+|(?<=[{,]\s*)[\p{IDC}$]+\s*:/gu, " ");
-  return new Set(withoutProperties.match(WORD));
-}
-
-/** Spares most loops a call of the inspector in each round. */
-function mayAssign({ name, code }: Variable): boolean {
-  const word = wordOf(name);
-  const assignment = String.raw`${word}\s*([-+*/%&|^?]*|<<|>>>?|[\w\s,.:]*[\]}][\s\]}]*)=(?![=>])`;
-  return new RegExp(String.raw`${assignment}|${word}\s*(\+\+|--|of\b|in\b)|(\+\+|--)\s*${word}`).test(code);
-}
-
-/** Whether the function assigns a member of it, or calls a method that changes a collection. */
-function mayMutate({ name, code }: Variable): boolean {
-  const target = String.raw`(?<!\.)${wordOf(name)}(\s*(\??\.[\w$]+|\[[^\]\n]*\]+))*`;
-  const after = String.raw`([-+*/%&|^?]*=(?![=>])|\+\+|--|\??\.(${MUTATORS})\()`;
-  return new RegExp(String.raw`${target}\s*${after}|(\+\+|--|\bdelete |Object\.assign\()\s*${target}`).test(code);
-}
-
-/** Whether the function seems to have a variable or parameter of its own with that name. */
-function mayBeShadowed({ name, code }: Variable): boolean {
-  const word = wordOf(name);
-  const declaration = String.raw`\b(const|let|var)\b\s*([[{][\w\s,.:[{]*)?${word}`;
-  const parameter = String.raw`${word}(\s*|[\w\s,.:\]}]*\)\s*)=>|(?<![.\w])(function|catch)\b[\w\s*]*\([^)]*${word}`;
-  return new RegExp(`${declaration}|${parameter}`).test(code);
-}
-
-function wordOf(name: string): string {
-  return String.raw`(?<![\w$])${RegExp.escape(name)}(?![\w$])`;
-}
-
 type Collection = unknown[] | Map<unknown, unknown> | Set<unknown>;
 
 function isCollection(value: unknown): value is Collection {
@@ -293,9 +265,6 @@ export function valuesOf(owner: object, keys: Iterable<string>): unknown[] {
   return Array.from(keys, (key): unknown => Object.getOwnPropertyDescriptor(owner, key)?.value);
 }
 
-const WORD = /[\p{IDS}$_][\p{IDC}$]*/gu;
-const COMMENT_OR_STRING = /\/\/.*|\/\*[^]*?\*\/|"(\\.|[^"\\\n])*"|'(\\.|[^'\\\n])*'|`(\\[^]|[^`\\])*`/g;
-const MUTATORS = "push|unshift|splice|add|set|pop|shift|delete|clear|sort|reverse|fill";
 const ADVANCING = /^(FileHandle|ReadableStream\w+Reader|Hash|Hmac|(Async)?DisposableStack)$/;
 /** Matches the title of a scope in a function that has a name. */
 const NAMED = /\((?!anonymous\))/;

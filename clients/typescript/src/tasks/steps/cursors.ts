@@ -51,9 +51,8 @@ export function checkReplay(name: string, saved: Digests, current: Digests): voi
   throw new Refusal(`${problem}; put the cursor in its name, or move the step before \`load\``);
 }
 
-/** All other objects share one digest. */
-export function digestOfScalar(value: unknown): string {
-  return digest(outline(value, DEPTH_MAX));
+export function digestOfValue(value: unknown): string {
+  return digest(outline(value));
 }
 
 /** The text of a scalar or a time, or of the start of a container. It is empty for any other object. */

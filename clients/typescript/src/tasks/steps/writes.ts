@@ -1,22 +1,25 @@
 /**
- * Notices a step that has written to a variable of the run. A resume skips the step's function, and so lacks that.
+ * Notices a step that has changed a variable of the run. A resume skips the step's function, and so lacks that.
  *
- * Only a write in the code of a local function counts. A method or a helper often changes an object in ways that no
+ * Only a change in the code of a local function counts. A method or a helper often changes an object in ways that no
  * later code depends on, as when a client keeps its token.
  */
 
-import { sourceOf, type Captures, type Written } from "./captures.js";
-import { digestOfScalar } from "./cursors.js";
+import { isDeepStrictEqual } from "node:util";
+
+import type { Captures, Uses } from "./captures.js";
+import { digestOfValue } from "./cursors.js";
 import { Refusal } from "./refusal.js";
 import { withExtra, type Form } from "./saved/index.js";
+import { sourceOf } from "./sources.js";
 
 export class Writes {
-  readonly #variables: readonly Written[];
+  readonly #uses: Uses;
   readonly #before: unknown[][];
 
-  private constructor(variables: readonly Written[]) {
-    this.#variables = variables;
-    this.#before = variables.map((it) => it.readSlots());
+  private constructor(uses: Uses) {
+    this.#uses = uses;
+    this.#before = uses.written.map((it) => it.readSlots());
   }
 
   /** Call it before the step's function. The inspector is slower than a step, so it sees harmless code only once. */
@@ -24,32 +27,42 @@ export class Writes {
     const source = sourceOf(action);
     if (harmless.has(source)) return undefined;
 
-    const variables = run.captures.writtenBy(action);
-    if (variables.length > 0) return new Writes(variables);
-    harmless.add(source);
+    const uses = run.captures.usesOf(action);
+    if (uses.written.length > 0 || uses.advanced) return new Writes(uses);
+    if (!uses.isWrapper) harmless.add(source);
     return undefined;
   }
 
   /** Follows the step's function. It notes the first slot that has changed, with a digest of its old value. */
   addTo(form: Form): Form {
-    for (const [at, variable] of this.#variables.entries()) {
+    for (const [at, variable] of this.#uses.written.entries()) {
       const [before = [], after] = [this.#before[at], variable.readSlots()];
-      const index = before.findIndex((old, slot) => !Object.is(old, after[slot]));
-      if (index >= 0) return withExtra(form, { wrote: [variable.name, index, digestOfScalar(before[index])] });
+      // A resume gets a change from a step that returns the variable.
+      if (after.length > 1 && form.$step === "value" && isDeepStrictEqual(after[0], form.value)) continue;
+      const index = before.findIndex(
+        (old, slot) => !Object.is(old, after[slot]) && digestOfValue(old) !== digestOfValue(after[slot]),
+      );
+      if (index >= 0) return withExtra(form, { wrote: [variable.name, index, digestOfValue(before[index])] });
     }
     return form;
   }
 
-  /** A run may have the change anyway, as from a database, or because another branch has made it. */
   checkReplay(step: string, { wrote }: Form): void {
+    const { written, advanced } = this.#uses;
+    if (advanced) {
+      const problem = `the step "${step}" has advanced "${advanced}", which this resume would repeat`;
+      throw new Refusal(`${problem}; take the items outside the step`);
+    }
     if (!wrote) return;
-    const [name, index, digest] = wrote;
-    if (!this.#variables.some((it) => it.name === name && digestOfScalar(it.readSlots()[index]) === digest)) return;
 
-    const problem = `the step "${step}" has changed "${name}", which this resume lacks`;
-    throw new Refusal(`${problem}; return the new value from the step, and assign it outside`);
+    // A run may have the change anyway, as from a database, or because another branch has made it.
+    const [name, index, digest] = wrote;
+    if (written.some((it) => it.name === name && digestOfValue(it.readSlots()[index]) === digest)) {
+      const problem = `the step "${step}" has changed "${name}", which this resume lacks`;
+      throw new Refusal(`${problem}; let the step return a value, and make the change outside it`);
+    }
   }
 }
 
-/** The sources of the functions that write to no variable of their run. */
+/** The sources of the functions that change no variable of their run. */
 const harmless = new Set<string>();

@@ -6,6 +6,7 @@ import sysconfig
 from collections import Counter, OrderedDict, defaultdict, deque
 from collections.abc import AsyncIterator, Iterable, Iterator
 from contextlib import suppress
+from dataclasses import is_dataclass
 from enum import Enum
 from functools import lru_cache, partial
 from io import BytesIO, IOBase, StringIO
@@ -150,6 +151,11 @@ class Snapshot:
                 if items and not all(map(is_same, _items_of(container), items, strict=False)):
                     return variable.name
         return None
+
+
+def is_data(value: object) -> bool:
+    """Any other object may be a client, whose `add` or `update` sends a request."""
+    return type(value) in _CONTAINERS or type(value) is SimpleNamespace or is_dataclass(type(value))
 
 
 @lru_cache

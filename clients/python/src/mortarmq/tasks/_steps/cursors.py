@@ -9,6 +9,7 @@ import json
 from collections.abc import Mapping
 from datetime import date
 from decimal import Decimal
+from enum import Enum
 from itertools import islice
 from typing import Any, TypedDict, cast
 from uuid import UUID
@@ -16,7 +17,7 @@ from uuid import UUID
 from ...errors import Reject
 from .saved import MISSING, with_extra
 
-_SCALARS = (type(None), int, float, str, bytes, date, Decimal, UUID)
+_SCALARS = (type(None), int, float, str, bytes, date, Decimal, UUID, Enum)
 _ITEMS_MAX = 10
 _DEPTH_MAX = 3
 _CURSORS_MAX = 4
@@ -61,9 +62,8 @@ def check_replay(name: str, saved: Digests, current: Digests) -> None:
         raise Reject(f"{problem}; put the cursor in its name, or move the step before `load`")
 
 
-def digest_of_scalar(value: object) -> str:
-    """All other objects share one digest."""
-    return _digest(_outline(value, _DEPTH_MAX))
+def digest_of(value: object) -> str:
+    return _digest(_outline(value))
 
 
 def _outline(value: object, depth: int = 0) -> str:

@@ -39,7 +39,7 @@ async def run(step: OpenStep, call: functools.partial[Any], converter: Converter
         if digests and saved is not MISSING and "digests" in saved:
             check_replay(step.name, saved["digests"], digests)
 
-        writes = Writes(step.steps, call.func)
+        writes = Writes(step.steps, call)
 
         def annotate(record: dict[str, Any]) -> dict[str, Any]:
             return cursors.add_to(writes.add_to(record), digests)
