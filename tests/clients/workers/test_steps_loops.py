@@ -2,6 +2,8 @@
 
 import re
 
+import pytest
+
 from harness import until
 
 from .scripts import HOUR_MS, fan_out, hold, loop, op, run, sleep, start, text, wait
@@ -84,6 +86,24 @@ def test_a_step_may_ignore_a_cursor_have_it_in_its_name_or_move_it(steps):
 
     assert (steps.result(named), steps.steps_run(named)) == ([3], ["page 0", "page 1", "page 2"])
     assert steps.result(moving) == [0, None, 1]
+
+
+@pytest.mark.parametrize("page", [0, 2], ids=["first page", "last page"])
+def test_a_resume_whose_cursor_skips_a_step_is_refused_once(steps, page):
+    steps.serve()
+    job = steps.enqueue(op("tail", fails_at=page))
+    assert re.search(f"cursor .page.* skips the step .notify-{page}.* after the steps", steps.death(job)["last_error"])
+
+    steps.change(job, "retry")
+    steps.result(job)
+
+
+def test_a_step_may_follow_the_save_of_a_cursor_if_no_resume_skips_it(steps):
+    steps.serve()
+    scripts = [op("tail"), op("tail", fails_at=1, saves_first=True, script=[sleep("nap", 30), run("last")])]
+    for job in steps.enqueue_all([[it] for it in scripts]):
+        steps.result(job)
+        assert steps.steps_run(job)[:3] == ["notify 0", "notify 1", "notify 2"]
 
 
 def test_only_a_step_between_the_load_and_the_save_of_a_cursor_saves_its_inputs(steps):

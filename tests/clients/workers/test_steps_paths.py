@@ -354,6 +354,21 @@ def test_a_step_may_change_what_no_resume_lacks(steps):
     assert [steps.result(job) for job in jobs] == [[1]] * len(WRITES) + [[1], [1], [0]]
 
 
+def test_a_resume_that_would_lack_what_a_step_has_done_to_an_argument_is_refused(steps):
+    steps.serve()
+    changes = ("rows", "nested", "agent", "pages", "seen")
+    jobs = steps.enqueue_all([[op("hand", change=it, script=[sleep("nap", 300)])] for it in changes])
+    for job in jobs:
+        check_refused(steps, job, "write", "this resume", "outside")
+
+
+def test_a_step_may_change_an_argument_that_no_later_code_reads(steps):
+    steps.serve()
+    resumed = steps.enqueue(op("hand", change="harmless", script=[sleep("nap", 300)]))
+    uninterrupted = steps.enqueue(op("hand", change="rows", script=[run("next")]))
+    assert (steps.result(resumed), steps.result(uninterrupted)) == ([0], [2])
+
+
 def test_a_time_that_has_passed_means_now(steps):
     steps.serve()
     at_ms = int(time.time() * 1000) + 700

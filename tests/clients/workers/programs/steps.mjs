@@ -34,6 +34,23 @@ class Agent {
   }
 }
 
+class Api {
+  token = null;
+  retries = 0;
+
+  request() {
+    this.token ??= "secret";
+  }
+}
+
+function enter(rows) {
+  rows.push(1);
+}
+
+function take(pages) {
+  return pages.next().value;
+}
+
 function send(params) {
   params.token = "secret";
 }
@@ -57,8 +74,8 @@ inherits(LocalError, Error);
 class Interpreter {
   handles = new Map();
 
-  constructor({ id, step, signal }) {
-    Object.assign(this, { job: id, step, signal });
+  constructor({ id, step, signal, attempt }) {
+    Object.assign(this, { job: id, step, signal, attempt });
   }
 
   async perform(script = []) {
@@ -205,9 +222,42 @@ class Interpreter {
     const action = change === "nothing" ? () => {} : write;
     const returned = await this.step.run("write", () => action()).catch(() => {});
     await this.perform(script);
-    record("wrote", { job, cost: agent.cost, params });
+    record("wrote", { job, history: agent.history });
     const changes = (returned ?? results).length + Object.keys(by_id.rows).length + stats.cost + total + rows[0].n;
     return changes + stored.payments.length + (pages ? pages.next().value - 1 : 0);
+  }
+
+  /** As `write`, but the change is in a function that gets the variable, or in its method. */
+  async hand({ change, script }) {
+    const [rows, nested, agent, seen, once, client] = [[], { rows: [] }, new Agent(), [], [], new Api()];
+    const pages = [1, 2].values();
+    if (change === "rows") await this.step.run("write", () => enter(rows));
+    if (change === "nested") await this.step.run("write", () => enter(nested.rows));
+    if (change === "agent") await this.step.run("write", () => agent.add());
+    if (change === "pages") await this.step.run("write", () => take(pages));
+    if (change === "harmless") {
+      await this.step.run("write", () => enter(once));
+      for (const row of [[], []]) await this.step.run(`row-${pages.next().value}`, () => enter(row));
+      await this.step.run("request", () => client.request());
+      await this.step.run("count", () => Object.keys(rows));
+    }
+    if (change === "seen") for (const name of ["write", "again"]) await this.step.run(name, () => enter(seen));
+    await this.perform(script);
+    return rows.length + nested.rows.length + agent.cost + client.retries + (pages.next().value ?? 0);
+  }
+
+  /** A loop whose step follows the save of its page's cursor. With `saves_first`, that cursor is still its own. */
+  async tail({ script = [], fails_at, saves_first }) {
+    const notify = (number) => {
+      if (number === fails_at && this.attempt === 1) throw new CodedError(number);
+      record("step", { job: this.job, name: `notify ${number}` });
+    };
+    for (let page = (await this.step.load("page")) ?? 0; page < 3; page++) {
+      await this.step.run(`fetch-${page}`, () => page);
+      await this.step.save("page", saves_first ? page : page + 1);
+      await this.step.run(`notify-${page}`, () => notify(page));
+    }
+    await this.perform(script);
   }
 
   /** A loop with a cursor, in which each page has a run of its own. `name` may have `{page}`. */

@@ -54,6 +54,22 @@ class Agent:
         self.cost += 1
 
 
+class Api:
+    def __init__(self):
+        self.token, self.retries = None, 0
+
+    def request(self):
+        self.token = self.token or "secret"
+
+
+def enter(rows):
+    rows.append(1)
+
+
+def take(pages):
+    return next(pages)
+
+
 class CodedError(Exception):
     def __init__(self, code):
         super().__init__("planned failure")
@@ -262,9 +278,48 @@ class Interpreter:
         with suppress(CodedError):
             results = await call(step, "run", "write", lambda: action()) or results
         await self.perform(script)
-        record("wrote", job=self.job, cost=agent.cost, params=params)
+        record("wrote", job=self.job, history=agent.history)
         changes = [len(results), len(by_id["rows"]), stats.count, total, rows[0]["n"], len(stored["payments"])]
         return sum(changes) + (next(pages) - 1 if pages else 0)
+
+    async def do_hand(self, change, script):
+        """As `do_write`, but the change is in a function that gets the variable, or in its method."""
+        rows, nested, agent, seen, once, client = [], {"rows": []}, Agent(), [], [], Api()
+        pages = iter([1, 2])
+        match change:
+            case "rows":
+                await call(step, "run", "write", enter, rows)
+            case "nested":
+                await call(step, "run", "write", lambda: enter(nested["rows"]))
+            case "agent":
+                await call(step, "run", "write", agent.update)
+            case "pages":
+                await call(step, "run", "write", take, pages)
+            case "seen":
+                for name in ("write", "again"):
+                    await call(step, "run", name, enter, seen)
+            case "harmless":
+                await call(step, "run", "write", enter, once)
+                for row in ([], []):
+                    await call(step, "run", f"row-{next(pages)}", enter, row)
+                await call(step, "run", "request", client.request)
+                await call(step, "run", "count", len, rows)
+        await self.perform(script)
+        return len(rows) + len(nested["rows"]) + agent.cost + client.retries + next(pages, 0)
+
+    async def do_tail(self, script=(), fails_at=None, saves_first=False):
+        """A loop whose step follows the save of its page's cursor. With `saves_first`, that cursor is still its own."""
+
+        def notify(number):
+            if number == fails_at and current_job().attempt == 1:
+                raise CodedError(number)
+            record("step", job=self.job, name=f"notify {number}")
+
+        for page in range(await call(step, "load", "page") or 0, 3):
+            await call(step, "run", f"fetch-{page}", abs, page)
+            await call(step, "save", "page", page if saves_first else page + 1)
+            await call(step, "run", f"notify-{page}", notify, page)
+        await self.perform(script)
 
     async def do_pages(self, name, passes=False, fails=False, in_object=False, in_list=False, starts=False):
         """A loop with a cursor, in which each page has a run of its own. `name` may have `{page}`."""

@@ -304,11 +304,13 @@ async def _save(step: OpenStep, value: object) -> None:
             raise Reject(f"{problem}; keep it in the loop's state, or in that of a nested loop")
         step.steps.check_no_follow_ups(step.name)
         await step.find("value")
+        await step.steps.skips.read(step)
+        step.steps.skips.save(step)
         step.steps.values.catch_up()
         step.steps.cursors.unsaved.pop(step.name, None)
         step.steps.put(step.name, {"$step": "value", "value": runs.encode_value(step.name, JSON, value)})
         await step.offload(step.steps.values.flush)
-        if not step.outer:
+        if not step.outer and step.steps.skips.may_end_page:
             await step.steps.release_if_stopping(step)
 
 
@@ -318,6 +320,7 @@ async def _load(step: OpenStep, default: object) -> Any:
     try:
         check_name(step)
         saved = step.steps.tagged(step.name, await step.read(step.name), "value")
+        await step.steps.skips.read(step)
     except Reject as refusal:
         raise step.steps.refuse(refusal) from None
     step.steps.values.reach(step.name, is_replayed=False)

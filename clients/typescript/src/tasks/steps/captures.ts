@@ -6,8 +6,8 @@ import { types } from "node:util";
 
 import { kindOf } from "../../checks.js";
 import { scopesOf, type Closure } from "./closures.js";
-import { codeOf, mayAdvance, mayAssign, mayAssignMember, mayBeShadowed, mayMutate } from "./sources.js";
-import { namesIn, sourceOf, WORD, wordOf, type Mention } from "./sources.js";
+import { codeAfter, codeOf, mayAdvance, mayAssign, mayAssignMember, mayBeShadowed, mayHandOn } from "./sources.js";
+import { mayMutate, membersIn, namesIn, sourceOf, WORD, wordOf, type Mention } from "./sources.js";
 
 interface Variable extends Mention {
   value: unknown;
@@ -23,8 +23,8 @@ export interface Uses {
   written: { name: string; readSlots(): unknown[] }[];
   /** The name of an iterator that it advances. */
   advanced: string | undefined;
-  /** Whether it captures a function, so that the same code may do something else at its next call. */
-  isWrapper: boolean;
+  /** Whether the same code may do something else at its next call, because it captures a function or hands on a value. */
+  mayVary: boolean;
 }
 
 /** Leaves out what outlasts the run: the variables of modules, and those that the task's own functions capture. */
@@ -33,6 +33,7 @@ export class Captures {
   readonly #lastingValues = new WeakSet<object>();
   /** The task's functions and those that they use, each with its source. */
   readonly #sources = new Map<unknown, string>();
+  readonly #laterCodes = new Map<string, string | undefined>();
 
   /** Only the first run of a task searches the functions that it uses, which takes milliseconds. */
   static of(taskFunctions: readonly object[]): Captures {
@@ -88,7 +89,7 @@ export class Captures {
       if (mayBeShadowed(variable) || this.#lastingValues.has(value as object)) return [];
       if (!isPlain(value)) return [[name, value]];
 
-      const keys = code.match(new RegExp(String.raw`(?<=${wordOf(name)}\??\.)[\w$]+`, "g")) ?? [];
+      const keys = membersIn(code, name);
       if (keys.length === 0) return [[name, value]];
       return valuesOf(value, keys).map((member, index) => [`${name}.${keys[index]}`, member]);
     });
@@ -98,16 +99,44 @@ export class Captures {
     const variables = this.#variablesOf(root).filter((it) => !mayBeShadowed(it));
     const isWritten = (it: Variable): boolean =>
       mayAssign(it) || mayAssignMember(it) || (isContainer(it.value) && mayMutate(it));
-    const isAdvanced = (it: Variable): boolean =>
-      isIterator(it.value) && !this.#lastingValues.has(it.value) && mayAdvance(it);
+    const written = variables
+      .filter((it) => isWritten(it) && this.#isShared(it))
+      .map((it) => ({ name: it.name, readSlots: () => this.#slotsOf(mayAssign(it) ? it.read() : it.value) }));
 
+    const handed = variables.filter((it) => mayHandOn(it) && this.#laterCodeOf(it) !== undefined);
+    const isAdvanced = (it: Variable): boolean =>
+      isIterator(it.value) && !this.#lastingValues.has(it.value) && (mayAdvance(it) || handed.includes(it));
     return {
-      written: variables
-        .filter((it) => isWritten(it) && this.#isShared(it))
-        .map((it) => ({ name: it.name, readSlots: () => this.#slotsOf(mayAssign(it) ? it.read() : it.value) })),
+      written: [...written, ...handed.flatMap((it) => this.#placesIn(it))],
       advanced: variables.find(isAdvanced)?.name,
-      isWrapper: variables.some(({ value }) => typeof value === "function"),
+      mayVary: variables.some((it) => typeof it.value === "function" || (handed.includes(it) && isNothing(it.value))),
     };
+  }
+
+  /** A field that only the methods of its object read is private, like the token of a client. */
+  #placesIn(variable: Variable): Uses["written"] {
+    const { name, value } = variable;
+    if (!hasFields(value) || this.#lastingValues.has(value)) return [];
+    if (isContainer(value)) return [{ name, readSlots: () => this.#slotsOf(value) }];
+
+    const later = this.#laterCodeOf(variable) ?? "";
+    const words = namesIn(later);
+    const called = this.#sources.keys().filter((it) => words.has((it as () => void).name));
+    const read = new Set([...membersIn(later, name), ...called.flatMap((it) => membersIn(codeOf(sourceOf(it))))]);
+    return Object.keys(value)
+      .filter((key) => read.has(key))
+      .map((key) => ({ name: `${name}.${key}`, readSlots: () => this.#slotsOf(valuesOf(value, [key])[0]) }));
+  }
+
+  /** The code of an outer function that can run after the one which captures a variable, if it names that. */
+  #laterCodeOf({ name, source }: Variable): string | undefined {
+    const key = `${name} ${source}`;
+    return this.#laterCodes.getOrInsertComputed(key, () =>
+      this.#sources
+        .values()
+        .map((outer) => codeAfter(source, name, outer))
+        .find((code) => namesIn(code).has(name)),
+    );
   }
 
   /** Whether an outer function names it besides its declaration. Otherwise it is private, like a cache. */
@@ -202,6 +231,10 @@ function idOf({ title, variables }: Closure): string {
 }
 
 type Collection = unknown[] | Map<unknown, unknown> | Set<unknown>;
+
+function isNothing(value: unknown): boolean {
+  return value === undefined || value === null;
+}
 
 function isCollection(value: unknown): value is Collection {
   return Array.isArray(value) || types.isMap(value) || types.isSet(value);

@@ -16,6 +16,7 @@ import { follow, watchForRace } from "./races.js";
 import { Refusal } from "./refusal.js";
 import { hiddenName, Scope } from "./saved/names.js";
 import { SavedValues, type Digests, type Form, type Forms, type SaveOptions } from "./saved/index.js";
+import { Skips } from "./skips.js";
 import { hasTransaction } from "./transactions.js";
 import { Turns, type Pause, type Turn } from "./turns.js";
 import { Writes } from "./writes.js";
@@ -35,7 +36,8 @@ export interface Result extends SaveOptions {
 export interface Checks {
   /** Identifies its inputs, if it is called between the `load` and the `save` of a cursor. */
   digests?: Digests;
-  writes?: Writes;
+  /** Its function. */
+  action?: object;
 }
 
 type StepKind = Exclude<keyof Forms, "error" | "open">;
@@ -54,6 +56,7 @@ export class Run {
   readonly #failures = new Failures();
   readonly #cursors = new Cursors();
   readonly #root = new Scope();
+  readonly #skips: Skips;
   /** The number of steps that are doing their work. */
   #performing = 0;
   #longestMs = 0;
@@ -64,11 +67,13 @@ export class Run {
   #fault: { error: unknown } | undefined;
   #suspension: Settlement | undefined;
   #isFinishing = false;
+  #hasThrown = false;
 
   constructor(host: Host, owner: object) {
     this.#host = host;
     this.#owner = owner;
     this.saved = new SavedValues(host);
+    this.#skips = new Skips(this.saved, this.#root);
     this.reporter = new Reporter(this.saved);
     this.overtakes = new Overtakes(this.saved, this.turns);
   }
@@ -96,7 +101,7 @@ export class Run {
   checksOf(action: object): Checks {
     const digests =
       this.#cursors.unsaved.size > 0 ? this.#cursors.digestsOf(this.captures.inputsOf(action)) : undefined;
-    return { digests, writes: Writes.of(action, this) };
+    return { digests, action };
   }
 
   /** Checks the input of a start against the cursors. The broker saves its value, so the digests have a name of their own. */
@@ -163,7 +168,7 @@ export class Run {
     scope: Scope,
     kind: Kind,
     perform: Perform<Kind>,
-    { digests, writes }: Checks = {},
+    { digests, action }: Checks = {},
   ): Promise<T> {
     let turn, ending;
     try {
@@ -175,6 +180,7 @@ export class Run {
       if (saved?.$step === "open") turn.saved = await this.overtakes.resolve(saved.order);
       const found = saved?.$step === "open" ? undefined : saved;
       if (digests && found?.digests) checkReplay(name, found.digests, digests);
+      if (kind !== "sleep" && !scope.prefix) this.#skips.begin(name, action ?? kind, found === undefined);
       if (kind === "wait") await this.#reachWait(name, found !== undefined);
       else if (found) this.reporter.skip(name);
       // The first round of a loop can have saved steps.
@@ -183,7 +189,7 @@ export class Run {
       ending = await (found?.$step === "error"
         ? this.#replayError(turn, found)
         : perform(turn, found as Forms[Kind] | undefined));
-      if (found) writes?.checkReplay(name, found);
+      if (action && found?.wrote) Writes.of(action, this)?.checkReplay(name, found.wrote);
     } catch (error) {
       if (turn) this.turns.remove(turn);
       throw this.fail(error);
@@ -205,11 +211,18 @@ export class Run {
    *
    * @param work Returns a settlement if the job must be suspended first.
    */
-  async perform(turn: Turn, work: () => Promise<Result | Settlement>, checks: Checks = {}): Promise<Ending> {
+  async perform(
+    turn: Turn,
+    work: () => Promise<Result | Settlement>,
+    { digests, action }: Checks = {},
+  ): Promise<Ending> {
     if (this.#host.isOutOfTime(this.#longestMs)) this.#suspend(RELEASE);
     if (this.#suspension) return this.#abandon(turn);
     this.turns.start(turn, turn.saved);
+    if (this.#skips.isUnflushed) await this.#skips.flush();
 
+    const writes = action && Writes.of(action, this);
+    const annotate = (form: Form): Form => this.#cursors.addTo(writes?.addTo(form) ?? form, digests);
     const startedAt = performance.now();
     let result;
     this.#performing++;
@@ -218,7 +231,7 @@ export class Run {
     } catch (error) {
       this.#host.throwIfStopped();
       if (error instanceof Refusal) throw error;
-      const form = errorForm(turn.name, error, (it) => this.#annotate(it, checks));
+      const form = errorForm(turn.name, error, annotate);
       return { error, unsaved: await this.defer(turn, form, [error]) };
     } finally {
       this.#performing--;
@@ -231,11 +244,7 @@ export class Run {
 
     // The step's function may have begun a transaction on a provided connection.
     this.#checkNoTransaction(turn.name, undefined);
-    return this.complete(turn, { ...result, form: this.#annotate(result.form, checks) });
-  }
-
-  #annotate(form: Form, { digests, writes }: Checks): Form {
-    return this.#cursors.addTo(writes?.addTo(form) ?? form, digests);
+    return this.complete(turn, { ...result, form: annotate(result.form) });
   }
 
   /** Saves a new value, and then lets the function have it. */
@@ -302,18 +311,20 @@ export class Run {
       }
       if (this.#host.followUps > 0) throw pendingFollowUps(name);
       const value = encode(name);
+      await this.#skips.read();
       if (isInsideStep) await this.saved.fetch(name);
       else if (!(await this.#begin(name, false)) || scope.hasEnded) return false;
 
       this.saved.find(name, "value");
       this.reporter.release();
       this.#cursors.unsaved.delete(name);
+      this.#skips.save(isInsideStep ? undefined : name);
       this.saved.setForm(name, { $step: "value", value });
       await this.saved.flush();
       return true;
     });
 
-    if (isInsideStep || (isSaved && !this.#host.isOutOfTime(this.#longestMs))) return;
+    if (isInsideStep || (isSaved && !(this.#skips.mayEndPage && this.#host.isOutOfTime(this.#longestMs)))) return;
     if (isSaved) this.#suspend(RELEASE);
     return forever();
   }
@@ -326,6 +337,7 @@ export class Run {
       // No round can save a value, so it has no prefix.
       const name = scope.resolve(given).slice(scope.prefix.length);
       await this.saved.fetch(name);
+      await this.#skips.read();
       const saved = this.saved.find(name, "value");
       if (saved) this.reporter.skip(name);
       if (!this.#runningStep()) this.#cursors.load(name, saved?.value);
@@ -340,6 +352,7 @@ export class Run {
   }
 
   explain(error: unknown): unknown {
+    this.#hasThrown = true;
     const { failure, tentative } = this.#failures.leave(error);
     for (const name of tentative) this.saved.setForm(name, { $step: "open" });
     return failure;
@@ -357,6 +370,7 @@ export class Run {
       await this.turns.close();
       // The resume does not repeat a change in the function of a step.
       if (this.#suspension) for (const check of this.roundChecks) check();
+      else if (!this.#hasThrown && !this.#host.job.signal.aborted) this.#checkSkips();
       this.reporter.close();
       const closing = this.saved.flush();
       // Without a suspension, nothing depends on what is pending.
@@ -368,6 +382,11 @@ export class Run {
 
     if (this.#fault) throw this.#fault.error;
     return this.#suspension;
+  }
+
+  #checkSkips(): void {
+    const refusal = this.#skips.findRefusal();
+    if (refusal) this.fail(refusal);
   }
 
   /** Returns false if the job is suspended, or the round has ended. The function of a running step goes on until it has finished. */

@@ -30,6 +30,11 @@ export function namesIn(code: string): Set<string> {
   return new Set(withoutProperties.match(WORD));
 }
 
+/** The names of the members that it reads of this variable, or of any. */
+export function membersIn(code: string, variable?: string): string[] {
+  return code.match(new RegExp(String.raw`(?<=${variable ? wordOf(variable) : ""}\??\.)[\w$]+`, "g")) ?? [];
+}
+
 /** Spares most loops a call of the inspector in each round. */
 export function mayAssign({ name, code }: Mention): boolean {
   const word = wordOf(name);
@@ -53,6 +58,28 @@ export function mayAdvance({ name, code }: Mention): boolean {
   return new RegExp(String.raw`${wordOf(name)}\.(next|take)\(`).test(code);
 }
 
+/** Whether the function passes it or a member as an argument, or calls a method of it. */
+export function mayHandOn({ name, code }: Mention): boolean {
+  const target = pathFrom(name);
+  return new RegExp(String.raw`[\w$)]\([^]*${target}\s*[,)}\]]|${target}\s*\??\.[\w$]+\(`).test(code);
+}
+
+/** The code in a variable's scope that can run after an inner function. That includes a loop within this scope. */
+export function codeAfter(inner: string, variable: string, outer: string): string {
+  const start = outer.indexOf(inner);
+  if (start < 0) return "";
+  const before = codeOf(outer.slice(0, start));
+  const pattern = String.raw`(\b(const|let|var)\b[^;=]*|(?<parameter>\([^()]*(?=[^()]*\)\s*(=>|\{))))${wordOf(variable)}`;
+  const declaration = [...before.matchAll(new RegExp(pattern, "g"))].at(-1);
+  const between = before.slice(declaration?.index);
+  const isRepeated = /.\b(for|while)\b|\.map\(/s.test(between);
+
+  const after = codeOf(outer.slice(isRepeated ? start : start + inner.length)).replace(CLOSING, "");
+  let depth = between.split("{").length - between.split("}").length - Number(!!declaration?.groups?.parameter);
+  const end = after.matchAll(/[{}]/g).find(([brace]) => (depth += brace === "{" ? 1 : -1) < 0);
+  return after.slice(0, end?.index);
+}
+
 /** Matches a variable with any members after it, as in `state.rows[0]`. */
 function pathFrom(name: string): string {
   return String.raw`(?<!\.)${wordOf(name)}(\s*(\??\.[\w$]+|\[[^\]\n]*\]+))*`;
@@ -72,5 +99,6 @@ export function wordOf(name: string): string {
 
 export const WORD = /[\p{IDS}$_][\p{IDC}$]*/gu;
 const COMMENT_OR_STRING = /\/\/.*|\/\*[^]*?\*\/|"(\\.|[^"\\\n])*"|'(\\.|[^'\\\n])*'|`(\\[^]|[^`\\])*`/g;
+const CLOSING = /[\w$]+\??\.(close|destroy)\(/g;
 const MUTATORS = "push|unshift|splice|add|set|pop|shift|delete|clear|sort|reverse|fill";
 const ASSIGNS = String.raw`([-+*/%&|^?]*=(?![=>])|\+\+|--)`;

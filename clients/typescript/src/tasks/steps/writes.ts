@@ -1,8 +1,7 @@
 /**
  * Notices a step that has changed a variable of the run. A resume skips the step's function, and so lacks that.
  *
- * Only a change in the code of a local function counts. A method or a helper often changes an object in ways that no
- * later code depends on, as when a client keeps its token.
+ * A change counts only if other code can miss it. Many are private, as when a client keeps its token.
  */
 
 import { isDeepStrictEqual } from "node:util";
@@ -22,19 +21,21 @@ export class Writes {
     this.#before = uses.written.map((it) => it.readSlots());
   }
 
-  /** Call it before the step's function. The inspector is slower than a step, so it sees harmless code only once. */
+  /** Call it just before the step's function. The inspector is slower than a step, so it sees harmless code only once. */
   static of(action: object, run: { captures: Captures }): Writes | undefined {
     const source = sourceOf(action);
     if (harmless.has(source)) return undefined;
 
     const uses = run.captures.usesOf(action);
     if (uses.written.length > 0 || uses.advanced) return new Writes(uses);
-    if (!uses.isWrapper) harmless.add(source);
+    if (!uses.mayVary) harmless.add(source);
     return undefined;
   }
 
-  /** Follows the step's function. It notes the first slot that has changed, with a digest of its old value. */
+  /** Follows the step's function. It notes an iterator, or the first changed slot with a digest of its old value. */
   addTo(form: Form): Form {
+    if (this.#uses.advanced) return withExtra(form, { wrote: [this.#uses.advanced] });
+
     for (const [at, variable] of this.#uses.written.entries()) {
       const [before = [], after] = [this.#before[at], variable.readSlots()];
       // A resume gets a change from a step that returns the variable.
@@ -47,13 +48,13 @@ export class Writes {
     return form;
   }
 
-  checkReplay(step: string, { wrote }: Form): void {
+  checkReplay(step: string, wrote: NonNullable<Form["wrote"]>): void {
     const { written, advanced } = this.#uses;
-    if (advanced) {
+    if (advanced === wrote[0]) {
       const problem = `the step "${step}" has advanced "${advanced}", which this resume would repeat`;
       throw new Refusal(`${problem}; take the items outside the step`);
     }
-    if (!wrote) return;
+    if (wrote.length === 1) return;
 
     // A run may have the change anyway, as from a database, or because another branch has made it.
     const [name, index, digest] = wrote;

@@ -108,6 +108,8 @@ class AttemptSteps(Steps):
 
     def conclude(self, error: BaseException | None) -> None:
         super().conclude(error)
+        if error is None and not self._execution.suspension:
+            self.skips.check()
         if error is None or isinstance(error, Reject):
             return
 

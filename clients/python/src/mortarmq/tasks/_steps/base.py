@@ -23,6 +23,7 @@ from .errors import explicit_causes
 from .open_step import POLL_INTERVAL, AsyncStep, OpenStep, Round, inside_run
 from .order import Order
 from .saved import MISSING, Values
+from .skips import Skips
 from .transactions import check_no_transaction
 
 if TYPE_CHECKING:
@@ -90,6 +91,7 @@ class Steps(ABC):
         """How many of the failures and running steps that the function has `_passed` are durable."""
         self._names: dict[str, bool] = {}
         """The names that this run has used, each with whether it belongs to `save`."""
+        self.skips = Skips(values, self._names)
         self._lock = threading.RLock()
 
     @functools.cached_property

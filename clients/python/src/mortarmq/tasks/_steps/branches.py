@@ -119,6 +119,17 @@ def current_branch() -> Branch:
     return (loop and asyncio.current_task(loop)) or threading.current_thread()
 
 
+def frames_around() -> set[FrameType]:
+    """Those of the calling branch, of the tasks that wait for it, and of the task's function."""
+    branch, own = current_branch(), own_branch.get()
+    frames = _current_frames().union(*map(_frames_of, _tasks_above(branch)))
+    if isinstance(own, asyncio.Task):
+        frames.update(_frames_of(own))
+    elif own and (top := sys._current_frames().get(own.ident or 0)):
+        frames.update(frame for frame, _ in traceback.walk_stack(top))
+    return frames
+
+
 async def take_loop_turns() -> None:
     for _ in range(_LOOP_TURNS):
         await asyncio.sleep(0)

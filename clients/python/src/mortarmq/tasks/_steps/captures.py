@@ -66,6 +66,9 @@ class Captures:
     def is_lasting(self, variable: Variable) -> bool:
         return id(variable.cell) in self._lasting
 
+    def is_lasting_value(self, value: object) -> bool:
+        return id(value) in self._lasting
+
     def contents_of(self, value: object, items_max: int = _ITEMS_MAX) -> list[tuple[Any, int, list[object] | None]]:
         """Each container of the run in a value, with its size, and its items while there are few."""
         contents: list[tuple[Any, int, list[object] | None]] = []
@@ -158,11 +161,24 @@ def is_data(value: object) -> bool:
     return type(value) in _CONTAINERS or type(value) is SimpleNamespace or is_dataclass(type(value))
 
 
+def is_own_file(path: str) -> bool:
+    return not any(it in path for it in _LIBRARIES)
+
+
+def attributes_of(value: object) -> dict[str, object]:
+    """The public ones, if the value is of the application's own classes."""
+    kind: type = type(value)
+    if kind in _CONTAINERS or not _is_container(kind):
+        return {}
+    slots = {name: getattr(value, name, None) for name in _slots_of(kind)}
+    return {name: it for name, it in (slots | getattr(value, "__dict__", {})).items() if not name.startswith("_")}
+
+
 @lru_cache
 def _is_container(kind: type) -> bool:
     """Includes the application's own classes."""
     file = getattr(sys.modules.get(kind.__module__), "__file__", None)
-    is_own = file is not None and not any(it in file for it in _LIBRARIES) and not issubclass(kind, type | Enum)
+    is_own = file is not None and is_own_file(file) and not issubclass(kind, type | Enum)
     return is_own or kind in _CONTAINERS or kind in (SimpleNamespace, StringIO, BytesIO)
 
 
@@ -191,9 +207,7 @@ def _size_of(container: Any) -> int:
 
 def _items_of(container: Any) -> list[object]:
     if type(container) not in _CONTAINERS:
-        slots = {name: getattr(container, name, None) for name in _slots_of(type(container))}
-        attributes = slots | getattr(container, "__dict__", {})
-        return [it for name, it in attributes.items() if not name.startswith("_")]
+        return list(attributes_of(container).values())
     return [*container, *container.values()] if isinstance(container, dict | frozendict) else list(container)
 
 

@@ -135,11 +135,12 @@ class OpenStep:
                 await self.sleep(POLL_INTERVAL)
             await self.steps.keep_unsaved(self)
 
-    async def find(self, kind: str, *, is_last: bool = True) -> Any:
+    async def find(self, kind: str, *, is_last: bool = True, code: object = None) -> Any:
         """Returns the tagged form of what an earlier run has saved, or `MISSING`.
 
         Args:
             is_last: Whether no earlier run can have gone further without saving it.
+            code: Identifies its function.
         """
         saved = self.steps.tagged(self.name, await self.read(self.name), kind)
         earlier = None
@@ -147,6 +148,8 @@ class OpenStep:
             earlier = saved.get("overtaken")
             saved = MISSING
 
+        if kind not in ("value", "sleep") and not self.round:
+            self.steps.skips.begin(self, code or kind, is_new=saved is MISSING)
         if saved is MISSING:
             if kind in ("run", "wait"):
                 await self.steps.order.await_result(self, {"$step": "open"}, earlier)

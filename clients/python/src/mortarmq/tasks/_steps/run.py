@@ -35,16 +35,16 @@ async def run(step: OpenStep, call: functools.partial[Any], converter: Converter
     variables = step.steps.captures.variables_of(call) if cursors.unsaved else []
     digests = cursors.digests_of({it.name: it.value for it in variables}) if variables else None
     async with step:
-        saved = await step.find("run")
+        saved = await step.find("run", code=_code_of(call))
         if digests and saved is not MISSING and "digests" in saved:
             check_replay(step.name, saved["digests"], digests)
 
-        writes = Writes(step.steps, call)
-
-        def annotate(record: dict[str, Any]) -> dict[str, Any]:
-            return cursors.add_to(writes.add_to(record), digests)
-
         if saved is MISSING:
+            writes = Writes(step.steps.captures, call) if Writes.are_possible(call) else None
+
+            def annotate(record: dict[str, Any]) -> dict[str, Any]:
+                return cursors.add_to(writes.add_to(record) if writes else record, digests)
+
             await step.steps.release_if_stopping(step)
             with saving_cancel(step):
                 value, error = await _call_and_save(step, call, provided, converter, annotate)
@@ -54,11 +54,11 @@ async def run(step: OpenStep, call: functools.partial[Any], converter: Converter
             await wait_for_cancel(step, saved["ms"])
         elif saved["$step"] == "error":
             ending = await replay_error(step, saved)
-            writes.check_replay(step.name, saved)
+            _check_writes(step, call, saved)
             return ending
         else:
             await step.replay(saved)
-            writes.check_replay(step.name, saved)
+            _check_writes(step, call, saved)
             value = saved["value"]
 
         try:
@@ -137,8 +137,12 @@ async def _call_and_save(
     annotate: Annotate,
 ) -> Ending:
     step.deadline = await step.find_deadline()
-    await step.steps.confirm_lease(step)
-    steps, started_at = step.steps, time.monotonic()
+    steps = step.steps
+    if steps.skips.is_unflushed:
+        steps.skips.is_unflushed = False
+        await step.offload(steps.values.flush)
+    await steps.confirm_lease(step)
+    started_at = time.monotonic()
     token = inside_run.set(step)
     try:
         ending = await (_call_in_middleware(step, call, provided) if provided else call_function(step, call))
@@ -202,6 +206,17 @@ async def _call_in_middleware(step: OpenStep, call: Callable[..., Any], provided
         return Ending(error=error)
     # If a middleware has swallowed the error, the step still has no value.
     return ending
+
+
+def _check_writes(step: OpenStep, call: functools.partial[Any], saved: dict[str, Any]) -> None:
+    if "wrote" in saved:
+        Writes(step.steps.captures, call).check_replay(step.name, saved["wrote"])
+
+
+def _code_of(call: functools.partial[Any]) -> object:
+    """Equal for all closures of one function."""
+    function = call.args[0] if call.func is asyncio.to_thread and call.args else call.func
+    return getattr(function, "__code__", None) or getattr(function, "__qualname__", None)
 
 
 def _provided_to(call: functools.partial[Any]) -> dict[str, Middleware]:

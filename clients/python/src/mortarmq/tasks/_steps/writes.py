@@ -1,75 +1,111 @@
 """Notices a step that has changed a variable of the run. A resume skips the step's function, and so lacks that.
 
-Only a change in the code of a local function counts. A method or a helper often changes an object in ways that no
-later code depends on, as when a client keeps its token.
+A change counts only if other code can miss it. Many are private, as when a client keeps its token.
 """
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import suppress
 from functools import partial
+from io import IOBase
 from itertools import chain, count
 from types import FunctionType
-from typing import TYPE_CHECKING, Any
+from typing import Any, NamedTuple
 
 from ...errors import Reject
-from .captures import Variable, is_data, is_same
+from .captures import Captures, Variable, attributes_of, is_data, is_same
 from .cursors import digest_of
+from .reads import is_read_later
 from .saved import with_extra
 from .uses import uses_of
 
-if TYPE_CHECKING:
-    from .base import Steps
-
 _ITEMS_MAX = 1000
 """The number of items that are compared for one variable. Of further containers, only the sizes are."""
+_SCALARS = frozenset({type(None), bool, int, float, str, bytes})
+
+
+class _Place(NamedTuple):
+    """A variable, or a public attribute of one."""
+
+    name: str
+    read: Callable[[], Any]
+    is_shared: Callable[[], bool]
+    """Whether other code reads it."""
 
 
 class Writes:
-    """Create it before the step's function is called."""
+    """Create it just before the step's function is called, or would be."""
 
-    def __init__(self, steps: Steps, call: partial[Any]) -> None:
-        self._steps = steps
-        self._written: list[Variable] = []
-        self._iterators: list[str] = []
-        for function, variables in _local_functions(call):
-            uses = uses_of(function.__code__)
-            for it in variables:
-                is_written = it.name in uses.assigned or (it.name in uses.mutated and is_data(it.value))
-                is_advanced = uses.takes_items and _is_iterator(it.value)
-                if is_written and not steps.captures.is_lasting(it):
-                    self._written.append(it)
-                if is_advanced and steps.captures.is_iterator_of_run(it.value):
-                    self._iterators.append(it.name)
-        self._before = list(map(self._slots_of, self._written))
+    def __init__(self, captures: Captures, call: partial[Any]) -> None:
+        self._captures = captures
+        self._places = list(_places_of(captures, call))
+        self._before = [self._slots_of(it.read()) for it in self._places]
+
+    @staticmethod
+    def are_possible(call: partial[Any]) -> bool:
+        function = call.func
+        if type(function) is not FunctionType or function.__defaults__ or function.__kwdefaults__:
+            return True
+        values = (*call.args, *call.keywords.values())
+        return function.__closure__ is not None or not _SCALARS.issuperset(map(type, values))
 
     def add_to(self, record: dict[str, Any]) -> dict[str, Any]:
-        """Follows the step's function. It notes the first slot that has changed, with a digest of its old value."""
-        for variable, before in zip(self._written, self._before, strict=True):
+        """Follows the step's function. It notes an iterator, or a changed slot with a digest of its old value."""
+        for place, before in zip(self._places, self._before, strict=True):
+            change = self._find_change(before, value := place.read())
             # A resume gets a change from a step that returns the variable.
-            if _is_equal(variable.value, record.get("value")):
-                continue
-            for index, old, new in zip(count(), before, self._slots_of(variable), strict=False):
-                if not is_same(old, new) and (digest := digest_of(old)) != digest_of(new):
-                    return with_extra(record, wrote=[variable.name, index, digest])
+            if change is not None and not _is_equal(value, record.get("value")) and place.is_shared():
+                return with_extra(record, wrote=[place.name, *change])
         return record
 
-    def check_replay(self, step: str, saved: dict[str, Any]) -> None:
-        if self._iterators:
-            problem = f"the step {step!r} has advanced {self._iterators[0]!r}, which this resume would repeat"
+    def check_replay(self, step: str, wrote: list[Any]) -> None:
+        name, *change = wrote
+        if not (found := [slots for it, slots in zip(self._places, self._before, strict=True) if it.name == name]):
+            return
+        if not change:
+            problem = f"the step {step!r} has advanced {name!r}, which this resume would repeat"
             raise Reject(f"{problem}; take the items outside the step")
 
-        if "wrote" in saved:
-            # A run may have the change anyway, as from a database, or because another branch has made it.
-            name, index, digest = saved["wrote"]
-            slots = [old for it in self._written if it.name == name for old in self._slots_of(it)[index : index + 1]]
-            if digest in map(digest_of, slots):
-                problem = f"the step {step!r} has changed {name!r}, which this resume lacks"
-                raise Reject(f"{problem}; let the step return a value, and make the change outside it")
+        # A run may have the change anyway, as from a database, or because another branch has made it.
+        index, digest = change
+        if digest in (digest_of(old) for slots in found for old in slots[index : index + 1]):
+            problem = f"the step {step!r} has changed {name!r}, which this resume lacks"
+            raise Reject(f"{problem}; let the step return a value, and make the change outside it")
 
-    def _slots_of(self, variable: Variable) -> list[object]:
-        """Its value, and the size and the items of each container in that."""
-        contents = self._steps.captures.contents_of(variable.value, _ITEMS_MAX)
-        return [variable.value, *chain.from_iterable((size, *(items or ())) for _, size, items in contents)]
+    def _find_change(self, before: list[object], value: object) -> list[object] | None:
+        # Only a file shows whether it has advanced.
+        if _is_iterator(value) and _position_of(value) is None and self._captures.is_iterator_of_run(value):
+            return []
+        for index, old, new in zip(count(), before, self._slots_of(value), strict=False):
+            if not is_same(old, new) and (digest := digest_of(old)) != digest_of(new):
+                return [index, digest]
+        return None
+
+    def _slots_of(self, value: object) -> list[object]:
+        """It has the value, and the position of a file or the size and the items of each container in it."""
+        if isinstance(value, IOBase) and self._captures.is_iterator_of_run(value):
+            return [value, _position_of(value)]
+        contents = self._captures.contents_of(value, _ITEMS_MAX)
+        return [value, *chain.from_iterable((size, *(items or ())) for _, size, items in contents)]
+
+
+def _places_of(captures: Captures, call: partial[Any]) -> Iterator[_Place]:
+    """First the variables that a local function itself changes, and then all that a function could be handed."""
+    for function, variables in _local_functions(call):
+        uses = uses_of(function.__code__)
+        for it in variables:
+            is_written = it.name in uses.assigned or (it.name in uses.mutated and is_data(it.value))
+            if (is_written or (uses.takes_items and _is_iterator(it.value))) and not captures.is_lasting(it):
+                yield _Place(it.name, partial(getattr, it, "value"), lambda: True)
+
+    for it in captures.variables_of(call):
+        if type(value := it.value) in _SCALARS or captures.is_lasting_value(value):
+            continue
+        if _is_iterator(value) or (is_data(value) and not _has_methods(value)):
+            yield _Place(it.name, partial(getattr, it, "value"), partial(is_read_later, captures, value, None))
+        else:
+            for name in attributes_of(value):
+                is_shared = partial(is_read_later, captures, value, name)
+                yield _Place(f"{it.name}.{name}", partial(getattr, value, name, None), is_shared)
 
 
 def _local_functions(call: partial[Any]) -> Iterator[tuple[FunctionType, list[Variable]]]:
@@ -80,6 +116,11 @@ def _local_functions(call: partial[Any]) -> Iterator[tuple[FunctionType, list[Va
             variables = list(map(Variable, it.__code__.co_freevars, it.__closure__, strict=True))
             yield it, variables
             functions += {used for variable in variables if type(used := variable.value) is FunctionType} - {*functions}
+
+
+def _has_methods(value: object) -> bool:
+    """A dataclass with public methods may be a client."""
+    return any(type(it) is FunctionType and name[0] != "_" for name, it in vars(type(value)).items())
 
 
 def _is_equal(value: object, saved: object) -> bool:
@@ -93,3 +134,10 @@ def _is_iterator(value: object) -> bool:
     """A database cursor is reused for new queries."""
     kind = type(value)
     return (hasattr(kind, "__next__") or hasattr(kind, "__anext__")) and not hasattr(kind, "execute")
+
+
+def _position_of(value: object) -> int | None:
+    # A text file has none once it was iterated, and neither has a pipe or a closed file.
+    with suppress(OSError, ValueError):
+        return value.tell() if isinstance(value, IOBase) else None
+    return None

@@ -262,8 +262,8 @@ export interface Digests {
 interface Common {
   /** Set for a `run` step between the `load` and the `save` of a cursor. */
   digests?: Digests;
-  /** Set for a `run` step that has changed a variable of its run: the slot in that, and a digest of its old value. */
-  wrote?: [variable: string, slot: number, digest: string];
+  /** Set for a `run` step that has advanced an iterator of its run, or changed a slot whose old value has this digest. */
+  wrote?: [iterator: string] | [variable: string, slot: number, digest: string];
   order?: Order;
   /** Set if only the steps of other branches have begun since the function got the step's error. */
   tentative?: true;

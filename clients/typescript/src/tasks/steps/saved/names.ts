@@ -64,6 +64,10 @@ export class Scope {
     return full;
   }
 
+  has(name: string): boolean {
+    return this.#names.has(name);
+  }
+
   claim(name: string, use: "step" | "save"): void {
     const earlier = this.#names.get(name);
     if (earlier === "step" || (earlier && use === "step")) {
@@ -90,7 +94,7 @@ export function hiddenName(name: string, suffix: string | number): string {
 
 /** Whether a resume looks for this name when it reaches a step. */
 export function isStepName(name: string): boolean {
-  return name !== PROGRESS && name !== WAITING_FOR && !/\$[\da-f]{32}\.(\d+|order)$/.test(name);
+  return ![PROGRESS, WAITING_FOR, NEXT_STEP].includes(name) && !/\$[\da-f]{32}\.(\d+|order)$/.test(name);
 }
 
 export function sha256(text: string): string {
@@ -101,4 +105,5 @@ const rounds = new AsyncLocalStorage<Scope>();
 
 export const PROGRESS = "progress";
 export const WAITING_FOR = "waiting_for";
+export const NEXT_STEP = "$next";
 const NAME_MAX = 200;
