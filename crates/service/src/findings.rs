@@ -104,11 +104,18 @@ impl Queue {
     }
 }
 
-/// Removes the workers and the errors that the caller may not see.
+/// Removes the workers, errors and ids that the caller may not see. An id would let a producer read another's result.
 pub(crate) fn hide_in_findings(caller: &Caller, catalog: &Catalog, view: &mut FindingsView) {
-    for Finding { topic, worker, error, .. } in &mut view.findings {
+    let may_read = |topic: Option<&String>| topic.is_some_and(|topic| may_read_errors(caller, catalog, topic));
+    for Finding { topic, worker, error, job_id, child_topic, child_id, detail, remedy, .. } in &mut view.findings {
         worker.take_if(|_| !topic.as_ref().is_some_and(|topic| caller.manages(catalog, topic)));
-        error.take_if(|_| !topic.as_ref().is_some_and(|topic| may_read_errors(caller, catalog, topic)));
+        error.take_if(|_| !may_read(topic.as_ref()));
+
+        let hidden =
+            [job_id.take_if(|_| !may_read(topic.as_ref())), child_id.take_if(|_| !may_read(child_topic.as_ref()))];
+        for id in hidden.iter().flatten() {
+            (*detail, *remedy) = (detail.replace(id, "ID"), remedy.replace(id, "ID"));
+        }
     }
 }
 

@@ -246,10 +246,11 @@ fn shown(response: QueryResponse, caller: &Caller, catalog: &Catalog) -> Result<
     Ok(status)
 }
 
-/// Empties the messages that the caller could not consume. A stored message is never empty.
+/// Empties the messages that the caller may not read, and removes their ids. A stored message is never empty.
 pub(crate) fn hide_messages(caller: &Caller, catalog: &Catalog, schedules: &mut [ScheduleStatus]) {
-    for ScheduleStatus { stored, .. } in schedules {
+    for ScheduleStatus { stored, last_id, .. } in schedules {
         if !caller.rights.may(Action::Read, &stored.topic) || caller.check_lock(catalog, &stored.topic).is_err() {
+            *last_id = None;
             let timing = stored.definition.timing.clone();
             Arc::make_mut(stored).definition = Arc::new(Definition { timing, ..Definition::default() });
         }

@@ -8,7 +8,7 @@ use mortarmq_admin_api::{JobState, JobView, MessageLocation};
 use mortarmq_calls::{ErrorCode, Failure, JobAddress, JobFilter, JobPositions, PeekedMessage, queries};
 use mortarmq_types::{Partition, Seq};
 
-use super::{JOBS_AT_ONCE, confirmed};
+use super::{JOBS_AT_ONCE, confirmed, hide_ids};
 use crate::access::Action;
 use crate::access::login::Caller;
 use crate::queue::Queue;
@@ -39,7 +39,7 @@ pub struct JobList {
 }
 
 impl Queue {
-    /// One page of jobs, from the position of `first` on. It needs any grant on the topic.
+    /// One page of jobs, from the position of `first` on. It needs any grant on the topic, and `read` for their ids.
     ///
     /// # Errors
     /// If the topic or group does not exist, or no leader can confirm the list.
@@ -115,7 +115,11 @@ impl Queue {
             JobFilter::Running => self.describe_in(caller, job, JobState::Running).await?,
             JobFilter::Dead => self.describe_dead(caller, job.clone()).await?.map(|view| (view, Some(job.seq))),
         };
-        let Some((view, dead_letter)) = found else { return Ok(None) };
+        let Some((mut view, dead_letter)) = found else { return Ok(None) };
+        // The address names the topic's incarnation, as that of an id does, although the caller has no id.
+        if !caller.rights.may(Action::Read, &view.topic) {
+            hide_ids(&mut view);
+        }
 
         let message =
             if selection.includes_messages { self.message_of(caller, &view, dead_letter).await? } else { None };

@@ -18,7 +18,7 @@ mod wake;
 use std::collections::BTreeSet;
 
 use futures_util::future::join_all;
-use mortarmq_admin_api::JobState;
+use mortarmq_admin_api::{JobState, JobView};
 use mortarmq_calls::{Failure, JobAddress, JobResponse, QueryReply, queries};
 use mortarmq_shard::Catalog;
 use mortarmq_types::{Partition, Seq};
@@ -87,7 +87,11 @@ pub(crate) fn hide_texts(caller: &Caller, catalog: &Catalog, job: &mut JobRespon
         job.result = None;
     }
     if !has_id {
-        job.view.id = None;
-        job.view.superseded_by.iter_mut().for_each(|successor| successor.id = None);
+        hide_ids(&mut job.view);
     }
+}
+
+fn hide_ids(view: &mut JobView) {
+    view.id = None;
+    view.superseded_by.iter_mut().for_each(|successor| successor.id = None);
 }

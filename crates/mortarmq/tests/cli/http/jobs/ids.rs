@@ -4,7 +4,7 @@ use mortarmq_admin_api::MessageId;
 use serde_json::json;
 
 use super::{enqueue, queue};
-use crate::http::client::{assert_fields, column};
+use crate::http::client::{Topic, assert_fields, column};
 use crate::support::Cluster;
 
 #[test]
@@ -118,6 +118,8 @@ fn a_producer_reads_only_the_results_whose_ids_it_has() {
     let mail = cluster.apis[0].create("mail", json!({"partitions": 1}));
     let web = cluster.apis[0].create_user("web", json!([{"action": "produce", "patterns": ["mail"]}]));
     let [other, own] = [(); 2].map(|()| enqueue(&web.topic("mail")));
+    let listed = |topic: &Topic| topic.get("/jobs?state=pending").expect(200).json()["jobs"][0]["id"].is_string();
+    assert_eq!((listed(&mail), listed(&web.topic("mail"))), (true, false));
     for _ in 0..2 {
         super::ack_with(&mail, &mail.take(""), r#"{"result": "secret"}"#).expect(204);
     }

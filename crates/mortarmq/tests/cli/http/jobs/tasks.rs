@@ -261,6 +261,11 @@ fn lists_and_findings_span_shards() {
     let hung = wait_for(LONG, || of_kind(admin, "old_lease"));
     assert_fields(&hung, json!({"is_task": true, "job_id": parents[0]["id"]}));
 
+    let producer = admin.create_user("producer", json!([{"action": "produce", "patterns": ["*"]}]));
+    let text = producer.get("/v1/findings").expect(200).text;
+    let shows = |job: &Value| text.contains(job["id"].as_str().expect("an id"));
+    assert!(text.contains("stuck_parent") && !parents.iter().chain(&children).any(shows), "{text}");
+
     let web = admin.create_user("web", json!([{"action": "produce", "patterns": ["mail"]}]));
     assert_eq!((of_kind(&web, "failing_task").unwrap().get("error"), of_kind(&web, "stuck_parent")), (None, None));
     assert!(admin.get("/v1/findings?tasks=true").expect(200).text.contains("stuck_parent"));
