@@ -33,7 +33,7 @@ These forms also work in the configuration, in settings and in a topology.
 
 | Value | Forms |
 |---|---|
-| Duration | `500ms`, `30s`, `2h`, `1h30m`, `7d`. A plain number has the unit in the name of its flag or key. If the name has none, the command warns, and reads milliseconds where the help shows `MS` and seconds where it shows `DURATION`. |
+| Duration | `500ms`, `30s`, `2h`, `1h30m`, `7d`. A plain number has the unit in the name of its flag or key. If the name has none, it is seconds where the help shows `DURATION`, and is refused where it shows `MS`. |
 | Size | `4096`, `64KiB` or `1GiB` (powers of 1024), `10MB` (powers of 1000) |
 | Address | `HOST:PORT`, or `HOST` for the default port. A URL without a port has the port of its scheme. |
 | Text file | UTF-8, or UTF-16 with a byte order mark, with LF or CRLF. Other encodings are rejected. |

@@ -69,6 +69,29 @@ fn named_app_removes_only_the_schedules_of_tasks_that_have_left_its_code() {
 }
 
 #[test]
+fn a_caller_without_a_grant_neither_keeps_a_schedule_nor_removes_a_worker() {
+    let cluster = Cluster::secured(1, &[]);
+    let api = &cluster.apis[0];
+    let [bill, ..] = ["shop.bill", "shop.mail", "blog.post"].map(|name| api.create(name, json!({"preset": "jobs"})));
+    let blog = api.create_user("blog", json!([{"action": "consume", "patterns": ["blog.*"]}]));
+    let impersonate = |worker: &str, phase: &str| {
+        let (tasks, others) = (json!([{"topic": "blog.post"}]), json!(["shop.bill"]));
+        send(&blog, json!({"app": "shop", "worker": worker, "phase": phase, "tasks": tasks, "other_tasks": others}))
+            .expect(200);
+    };
+    for phase in ["start", "stop"] {
+        declare(api, Some("shop"), "old", phase, &json!([{"topic": "shop.bill", "schedule": nightly()}]));
+    }
+
+    impersonate("other", "start");
+    declare(api, Some("shop"), "new", "start", &json!([{"topic": "shop.mail"}]));
+    bill.get("/schedules/task").expect(404);
+
+    impersonate("new", "stop");
+    assert!(api.get("/v1/workers").expect(200).text.contains("shop.mail"));
+}
+
+#[test]
 fn an_operators_schedule_outlasts_a_restart_and_a_pause_a_rollback() {
     let (_node, mail) = queue(json!({"preset": "jobs"}));
     let (with, without) = (json!([{"topic": "mail", "schedule": nightly()}]), json!([{"topic": "mail"}]));
