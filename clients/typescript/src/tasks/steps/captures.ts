@@ -116,8 +116,9 @@ export class Captures {
   /** A field that only the methods of its object read is private, like the token of a client. */
   #placesIn(variable: Variable): Uses["written"] {
     const { name, value } = variable;
-    if (!hasFields(value) || this.#lastingValues.has(value)) return [];
+    if (this.#lastingValues.has(value as object)) return [];
     if (isContainer(value)) return [{ name, readSlots: () => this.#slotsOf(value) }];
+    if (!hasFields(value)) return [];
 
     const later = this.#laterCodeOf(variable) ?? "";
     const words = namesIn(later);

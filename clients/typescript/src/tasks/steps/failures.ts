@@ -6,6 +6,9 @@
 
 import { Reject } from "../../errors.js";
 import { causesOf, summarize } from "../../runner/failure.js";
+import { Refusal } from "./refusal.js";
+import { saveError } from "./saved/errors.js";
+import type { Form } from "./saved/index.js";
 
 export interface Unsaved {
   name: string;
@@ -116,3 +119,20 @@ function areSiblings(failed: Branch, other: Branch): boolean {
 }
 
 const FRAMES_MAX = 100;
+
+/** The function may change an error that it gets, so its form is taken now. */
+export function errorForm(name: string, error: unknown, extend: (form: Form) => Form): () => Form {
+  try {
+    const form = extend({ $step: "error", ...saveError(error) });
+    return () => form;
+  } catch (problem) {
+    return () => {
+      throw unrestorable(name, (problem as Error).message);
+    };
+  }
+}
+
+export function unrestorable(name: string, why: string): Refusal {
+  const remedy = "catch it inside the step's function, and return a value";
+  return new Refusal(`the error of the step "${name}" cannot be restored (${why}); ${remedy}`);
+}

@@ -1,9 +1,9 @@
 /** A loop whose rounds replace each other's steps, so that it can run for ever. */
 
 import { BATCH_MAX } from "../producer.js";
-import { Refusal } from "./refusal.js";
+import { pendingFollowUps, Refusal } from "./refusal.js";
 import type { Scope } from "./saved/names.js";
-import { pendingFollowUps, type Run } from "./run.js";
+import type { Run } from "./run.js";
 import { toJson } from "./saved/index.js";
 import type { Host } from "./host.js";
 import type { Turn } from "./turns.js";

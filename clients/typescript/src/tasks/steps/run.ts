@@ -7,13 +7,13 @@ import { RELEASE, type Settlement } from "../../dispatcher/protocol.js";
 import { Captures } from "./captures.js";
 import { checkReplay, Cursors } from "./cursors.js";
 import { enclosure, type RunningStep } from "./enclosure.js";
-import { restoreError, saveError } from "./saved/errors.js";
-import { currentBranch, Failures, type Unsaved } from "./failures.js";
+import { restoreError } from "./saved/errors.js";
+import { currentBranch, errorForm, Failures, unrestorable, type Unsaved } from "./failures.js";
 import type { Host } from "./host.js";
 import { Overtakes } from "./overtakes.js";
 import { Reporter } from "./progress.js";
 import { follow, watchForRace } from "./races.js";
-import { Refusal } from "./refusal.js";
+import { pendingFollowUps, Refusal } from "./refusal.js";
 import { hiddenName, Scope } from "./saved/names.js";
 import { SavedValues, type Digests, type Form, type Forms, type SaveOptions } from "./saved/index.js";
 import { Skips } from "./skips.js";
@@ -512,28 +512,6 @@ export class Run {
       .then(() => nextTurn())
       .then(this.#host.leaveFunction);
   }
-}
-
-/** The function may change an error that it gets, so its form is taken now. */
-function errorForm(name: string, error: unknown, extend: (form: Form) => Form): () => Form {
-  try {
-    const form = extend({ $step: "error", ...saveError(error) });
-    return () => form;
-  } catch (problem) {
-    return () => {
-      throw unrestorable(name, (problem as Error).message);
-    };
-  }
-}
-
-function unrestorable(name: string, why: string): Refusal {
-  const remedy = "catch it inside the step's function, and return a value";
-  return new Refusal(`the error of the step "${name}" cannot be restored (${why}); ${remedy}`);
-}
-
-export function pendingFollowUps(name: string): Refusal {
-  const problem = `the step "${name}" cannot be saved while follow-ups are pending, which a failure would drop`;
-  return new Refusal(`${problem}; start the jobs with step.start`);
 }
 
 /** Nothing refers to this promise, so the suspended function is collected with it. */

@@ -42,11 +42,14 @@ class Writes:
 
     @staticmethod
     def are_possible(call: partial[Any]) -> bool:
+        """Spares a step whose inputs are only scalars the search."""
         function = call.func
         if type(function) is not FunctionType or function.__defaults__ or function.__kwdefaults__:
             return True
-        values = (*call.args, *call.keywords.values())
-        return function.__closure__ is not None or not _SCALARS.issuperset(map(type, values))
+        captured = [Variable("", cell).value for cell in function.__closure__ or ()]
+        if not _SCALARS.issuperset(map(type, (*call.args, *call.keywords.values(), *captured))):
+            return True
+        return bool(captured and uses_of(function.__code__).assigned)
 
     def add_to(self, record: dict[str, Any]) -> dict[str, Any]:
         """Follows the step's function. It notes an iterator, or a changed slot with a digest of its old value."""
