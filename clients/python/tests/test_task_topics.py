@@ -157,6 +157,8 @@ def test_least_grants_suffice_once_the_topic_exists(clients):
 
     clients["admin"].create_topic("mail", preset="jobs", rate_limit=5)
     job = mail.enqueue("ada")
+    with pytest.raises(ForbiddenError, match="needs the grant `read`"):
+        list(mail.list_jobs())
     worker, _ = declare(clients["consume"], rate_limit=5)
     worker.drain()
     assert job.result() == "ada"

@@ -137,6 +137,10 @@ test("grants", async (t) => {
     await assert.rejects(task.enqueue(1), { name: "ForbiddenError", message: /cannot create the topic .*`create`/ });
     await owner.createTopic("mail", { preset: "jobs", rate_limit: 5 });
     const job = await task.enqueue(1);
+    await assert.rejects(Array.fromAsync(task.listJobs()), {
+      name: "ForbiddenError",
+      message: /needs the grant `read`/,
+    });
 
     assert.deepEqual(await deploy(t, "mail", { rateLimit: 5 }, worker), []);
     const { log, stop } = await work(t, release("mail", { backoffMs: 6, cron: "@daily" }, worker).app);

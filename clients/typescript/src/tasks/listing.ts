@@ -3,6 +3,7 @@
 import { isError, parseExactly } from "../checks.js";
 import type { Client } from "../client/index.js";
 import type { JobFilter } from "../client/jobs.js";
+import { ForbiddenError } from "../errors.js";
 import type { Job, JobMessage } from "../views.js";
 import { validate } from "./input.js";
 import { JobHandle } from "./job.js";
@@ -27,6 +28,8 @@ export async function* listTaskJobs(
 ): AsyncGenerator<ListedJob, void> {
   try {
     for await (const view of client.listJobs(task.name, state, { group: GROUP, includeMessages: true })) {
+      if (!Object.hasOwn(view, "id"))
+        throw new ForbiddenError(`listing the jobs of ${task.name} needs the grant \`read\``);
       yield Object.assign(new JobHandle(client, view.id), { view }, await inputOf(task, view));
     }
   } catch (error) {
@@ -66,7 +69,7 @@ function bytesOf({ value_base64 }: JobMessage): Buffer {
 type Decoded = Pick<ListedJob, "input" | "inputError">;
 
 async function inputOf(task: Definition, { message }: Job): Promise<Decoded> {
-  if (!message) return { inputError: "the message is unavailable; reading it needs the `consume` grant" };
+  if (!message) return { inputError: "the message is unavailable" };
   return decodeInput(task, bytesOf(message));
 }
 

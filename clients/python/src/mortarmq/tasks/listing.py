@@ -7,7 +7,7 @@ from contextlib import contextmanager
 from typing import Any
 
 from .. import views
-from ..errors import NotFoundError
+from ..errors import ForbiddenError, NotFoundError
 from ._codec import Codec
 from ._definition import Definition
 from ._failure import summarize
@@ -27,6 +27,8 @@ class ListedJob[R](Job[R]):
     """A job with its arguments."""
 
     def __init__(self, view: views.Job, registry: Registry, codec: Codec) -> None:
+        if "id" not in view:
+            raise ForbiddenError(f"listing the jobs of {view['topic']} needs the grant `read`")
         super().__init__(view["id"], registry)
         self.view = view
         """The job's status when it was listed, with the `message` that holds its key and its arguments as JSON."""
@@ -36,7 +38,7 @@ class ListedJob[R](Job[R]):
         """Why `arguments` is `None`."""
 
         if "message" not in view:
-            self.arguments_error = "the message is unavailable; reading it needs the `consume` grant"
+            self.arguments_error = "the message is unavailable"
             return
 
         payload = base64.b64decode(view["message"]["value_base64"])
