@@ -211,6 +211,29 @@ def test_aenqueue(tasks, run, app, note):
     assert (async_to_sync(app.job(job.id).aresult)(30), sorted(note.calls)) == (2, [-2, 2])
 
 
+def test_event_loop_that_hides_a_transaction_is_refused(tasks, run, app, note):
+    async def blocking(task):
+        task.enqueue(1)
+
+    async def awaiting(task):
+        await task.aenqueue(1)
+
+    for task in (tasks.echo, note):
+        with rolled_back("postgres"):
+            with pytest.raises(TransactionManagementError, match="aenqueue"):
+                async_to_sync(blocking)(task)
+            for enqueue in (blocking, awaiting):
+                with pytest.raises(TransactionManagementError, match="async_to_sync"):
+                    asyncio.run(enqueue(task))
+    assert (run(), app.drain()) == ([], 0)
+
+    for task in (tasks.echo, note):
+        async_to_sync(blocking)(task)
+    with rolled_back("postgres"):
+        async_to_sync(blocking)(note.options(immediate=True))
+    assert (run(), app.drain()) == ([1], 2)
+
+
 def test_blocking_view_under_asgi_can_run_an_event_loop(app):
     async def enqueue():
         job = await app.task(lambda: None, name="plain").aenqueue()
@@ -394,11 +417,15 @@ def test_apps_with_one_task_and_two_brokers_are_refused(note):
     other._registry.definitions.clear()
 
 
-def test_job_outside_a_transaction_does_not_overtake(app, note, no_senders):
+@pytest.mark.parametrize("is_in_coroutine", [False, True])
+def test_job_outside_a_transaction_does_not_overtake(app, note, no_senders, is_in_coroutine):
+    async def view():
+        keyed.enqueue(2)
+
     keyed = app.task(note.__wrapped__, name="ordered", ordered=True).options(key="k")
     with transaction.atomic("postgres"):
         keyed.enqueue(1)
-    keyed.enqueue(2)
+    asyncio.run(view()) if is_in_coroutine else keyed.enqueue(2)
     app.drain()
     assert note.calls == [1, 2]
 

@@ -1,8 +1,12 @@
 """Chooses the transaction that a job joins. It works without the entry in `INSTALLED_APPS`, so that it can name it."""
 
+import asyncio
 import sys
+import threading
 from typing import Any
+from weakref import WeakSet
 
+from asgiref.sync import AsyncToSync
 from django.apps import apps
 from django.core.exceptions import ImproperlyConfigured
 from django.db import DEFAULT_DB_ALIAS, connections
@@ -12,9 +16,12 @@ from ..tasks._steps.transactions import job_depths
 
 INSTALL = 'add "mortarmq.django" to INSTALLED_APPS, and run `python manage.py migrate`'
 TABLE = "mortarmq_unsent_job"
+_HIDDEN = "this job cannot join the transaction around its coroutine, and would run even after a rollback"
 
 with_table: set[str] = set()
 """The aliases of the databases in which this process has seen the table."""
+opened: WeakSet[Any] = WeakSet()
+"""The connections of all threads."""
 
 
 def choose(database: str | None, option: str) -> Any:
@@ -37,11 +44,24 @@ def choose(database: str | None, option: str) -> Any:
     if own:
         _require_table(own[0])
         return own[0]
+    if asyncio._get_running_loop():
+        refuse_hidden(is_blocking=True)
 
     # A test's rollback must drop its jobs. A job that `drain` runs in that transaction behaves as under a worker.
     if job_depths.get() is None:
         return next((it for it in in_transaction if it.alias == DEFAULT_DB_ALIAS and has_table(it)), None)
     return None
+
+
+def refuse_hidden(*, is_blocking: bool) -> None:
+    """Django gives a coroutine connections of its own, which hide a transaction that surrounds its event loop."""
+    if _has_transaction(threading.get_ident()):
+        raise TransactionManagementError(f"{_HIDDEN}; run the coroutine with `async_to_sync`, not with `asyncio.run`")
+
+    # `aenqueue` goes to the thread that waits in `async_to_sync`. A task that outlives that call keeps its executor.
+    caller = getattr(AsyncToSync.executors, "current", None)
+    if is_blocking and caller and not caller._broken and _has_transaction(caller._work_thread.ident):
+        raise TransactionManagementError(f"{_HIDDEN}; write `await task.aenqueue(...)`")
 
 
 def is_in_transaction(connection: Any) -> bool:
@@ -80,6 +100,10 @@ def has_table(connection: Any) -> bool:
 def is_testing() -> bool:
     """Whether a test runner has set up Django's test environment, whose databases do not suit background threads."""
     return (utils := sys.modules.get("django.test.utils")) is not None and hasattr(utils._TestState, "saved_data")
+
+
+def _has_transaction(thread_id: int) -> bool:
+    return any(it._thread_ident == thread_id and is_in_own_transaction(it) for it in opened)
 
 
 def _require_table(connection: Any) -> None:

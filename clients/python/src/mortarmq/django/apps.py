@@ -7,7 +7,7 @@ from django.core.signals import request_started
 from django.db import connections
 from django.db.backends.signals import connection_created
 
-from ._transactions import has_table
+from ._transactions import has_table, opened
 
 
 class MortarMQConfig(AppConfig):
@@ -21,12 +21,17 @@ class MortarMQConfig(AppConfig):
 
         # A server may fork after this call, so each process starts its senders with its first request.
         request_started.connect(background.start_all)
-        connection_created.connect(_lock_sqlite_at_begin)
+        connection_created.connect(_adopt)
         for connection in connections.all(initialized_only=True):
-            _lock_sqlite_at_begin(connection)
+            _adopt(connection)
 
 
-def _lock_sqlite_at_begin(connection: Any, **_: object) -> None:
+def _adopt(connection: Any, **_: object) -> None:
+    opened.add(connection)
+    _lock_sqlite_at_begin(connection)
+
+
+def _lock_sqlite_at_begin(connection: Any) -> None:
     """Makes a transaction wait for the senders, which write in the background.
 
     After a plain `BEGIN` and a read, SQLite does not wait for the write lock, and fails with "database is locked".

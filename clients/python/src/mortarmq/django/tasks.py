@@ -145,6 +145,12 @@ class Backend(BaseTaskBackend):
         signals.task_enqueued.send(type(self), task_result=result)
         return result
 
+    async def aenqueue[**P, R](
+        self, task: base.Task[P, R], args: list[Any], kwargs: dict[str, Any]
+    ) -> base.TaskResult[P, R]:
+        _transactions.refuse_hidden(is_blocking=False)
+        return await super().aenqueue(task, args, kwargs)
+
     def get_result(self, result_id: str) -> base.TaskResult[..., Any]:
         """Needs the `consume` grant, because a result includes the task's name and arguments."""
         result_id = str(result_id)

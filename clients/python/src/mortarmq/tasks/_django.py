@@ -6,6 +6,8 @@ import importlib
 import sys
 import time
 from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from contextvars import copy_context
 from typing import Any
 
 from ..message import Outgoing
@@ -36,8 +38,9 @@ def store(
         return []
 
     # Outside a transaction, a job must not overtake the committed ones of its key.
-    # Django bars its connections from an event loop, where only `aenqueue` can check this.
-    if connection is None and task.holds_key and not asyncio._get_running_loop():
+    if connection is None and task.holds_key:
+        if asyncio._get_running_loop():
+            return _call_off_loop(store, registry, task, database, messages)
         connection = rows().database_with_unsent(registry, task)
     if connection is None:
         return []
@@ -46,6 +49,14 @@ def store(
     ids = [rows().new_id(connection.alias) for _ in outgoing]
     rows().insert(connection, registry, task, ids, outgoing)
     return ids
+
+
+def refuse_hidden_transaction() -> None:
+    """Comes before a coroutine leaves its thread to store a job."""
+    if _is_installed():
+        from ..django import _transactions
+
+        _transactions.refuse_hidden(is_blocking=False)
 
 
 async def call[T](function: Callable[..., T], *arguments: object) -> T:
@@ -100,6 +111,16 @@ async def adrain(run: Callable[[], Awaitable[int]]) -> int:
     while await call(next, rounds, False):
         attempts += await run()
     return attempts
+
+
+def _call_off_loop[T](function: Callable[..., T], *arguments: object) -> T:
+    """Blocks while another thread calls a function, because Django bars its connections from an event loop."""
+    from django.db import connections
+
+    with ThreadPoolExecutor(1) as thread:
+        result = thread.submit(copy_context().run, function, *arguments)
+        thread.submit(connections.close_all)
+    return result.result()
 
 
 def _rounds() -> Iterator[bool]:

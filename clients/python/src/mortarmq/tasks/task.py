@@ -81,7 +81,7 @@ class Enqueuer(Generic[P, R]):  # noqa: UP046
     async def aenqueue(self, /, *args: P.args, **kwargs: P.kwargs) -> Job[R]:
         """As `enqueue`, for asyncio."""
         payload = self._payload(args, kwargs)
-        jobs = await _django.call(self._insert, [payload], False)
+        jobs = await self._ainsert([payload], False)
         return jobs[0] if jobs else await self._registry.async_client._run(self._enqueue(payload))
 
     def enqueue_many[T, **Q, S](
@@ -103,7 +103,7 @@ class Enqueuer(Generic[P, R]):  # noqa: UP046
         task = cast(Enqueuer[..., S], self)
         if not (payloads := task._payloads(inputs, args, kwargs)):
             return []
-        jobs = await _django.call(task._insert, payloads, True)
+        jobs = await task._ainsert(payloads, True)
         return jobs or await task._registry.async_client._run(task._enqueue_many(payloads))
 
     def follow_up(self, /, *args: P.args, **kwargs: P.kwargs) -> None:
@@ -237,6 +237,11 @@ class Enqueuer(Generic[P, R]):  # noqa: UP046
         if not ids and has_provided_transaction():
             raise RuntimeError(f"{self.name}: {_IN_TRANSACTION}")
         return [Job(job_id, self._registry) for job_id in ids]
+
+    async def _ainsert(self, payloads: Sequence[Mapping[str, object]], is_batch: bool) -> list[Job[R]]:
+        if "immediate" not in self._options:
+            _django.refuse_hidden_transaction()
+        return await _django.call(self._insert, payloads, is_batch)
 
     def _payloads(
         self, inputs: Iterable[object], args: tuple[object, ...], kwargs: Mapping[str, object]
