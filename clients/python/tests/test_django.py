@@ -23,8 +23,9 @@ from django.utils.connection import ConnectionProxy
 from django_project.fixtures import *  # noqa: F403
 from django_project.fixtures import errors, outcome
 from harness import until
-from mortarmq import Reject, Worker
+from mortarmq import ConflictError, Reject, Worker
 from mortarmq.django.db import idempotent
+from mortarmq.tasks import TaskWorker
 
 
 def test_result(tasks, queues):
@@ -290,6 +291,29 @@ def test_worker_of_a_second_project_is_refused(tasks, queues, tmp_path, package,
     assert run({"topic_prefix": "own."}).stdout == "0\n"
     assert run({"topic_prefix": "django."}).stdout == "1\n"
     assert tasks.echo.get_result(result.id).return_value == 1
+
+
+@pytest.mark.parametrize("first", [{}, {"topic_prefix": "production."}])
+def test_periodic_task_of_another_prefix_is_refused(configure, first):
+    own = configure(**first)
+    job = own.task(lambda: "own", name="cleanup").options(delay=3600).enqueue()
+    other = configure(topic_prefix="staging.")
+    other.task(lambda: "other", name="cleanup")
+
+    try:
+        own.drain()
+        with pytest.raises(ConflictError, match="the topic cleanup belongs to another Django project"):
+            other.drain(skip_delays=True)
+        # A worker may have no grant on the tasks that it does not serve.
+        worker = TaskWorker(other, tasks=["staging.default"])
+        worker.stop()
+        worker.run()
+
+        own.drain(skip_delays=True)
+        assert job.result(0) == "own"
+    finally:
+        # The process keeps the app of each configuration.
+        del own._registry.definitions["cleanup"], other._registry.definitions["cleanup"]
 
 
 def test_keyboard_interrupt_fails_only_its_job(tasks, queues, worker):

@@ -7,6 +7,7 @@
 priorities order the jobs of different tasks.
 """
 
+import functools
 import json
 import time
 from collections.abc import Mapping
@@ -194,10 +195,11 @@ class Backend(BaseTaskBackend):
         app._registry.backend = self.alias
         queues = {queue: self._add_queue(app, queue, settings) for queue in sorted(self.queues)}
 
-        if self._prefix == _project.DEFAULT_PREFIX:
-            name = app._registry.declared_name = _project.app_name(self.alias)
-            if "topic_prefix" not in self.options:
-                app._registry.check_worker = lambda: _project.check_topics(name, (it.name for it in queues.values()))
+        name = app._registry.declared_name = _project.app_name(self.alias, self._prefix)
+        topics = [it.name for it in queues.values()]
+        app._registry.check_worker = functools.partial(
+            _project.check_topics, name, topics, has_prefix="topic_prefix" in self.options
+        )
         return app, queues
 
     def _add_queue(self, app: App, queue: str, settings: dict[str, Any]) -> _Queue:

@@ -30,8 +30,8 @@ class Registry:
         """The alias in Django's `TASKS`, if this is the app of a backend."""
         self.declared_name = name
         """The app's name in the broker. A backend of Django has one that does not prefix its tasks."""
-        self.check_worker: Callable[[], Operation[None]] | None = None
-        """Can refuse a worker before it changes anything."""
+        self.check_worker: Callable[[list[str]], Operation[None]] | None = None
+        """Gets the tasks that a worker serves, and can refuse it before it changes anything."""
         self.is_local_only = is_local_only
         self.definitions: dict[str, Definition] = {}
         self.middleware: list[Middleware] = []
