@@ -477,6 +477,19 @@ class TestIdempotent:
         assert once(lambda amount: "ran")(1) == "ran"
 
 
+@pytest.mark.parametrize("database", ["postgres"])
+def test_write_to_a_database_without_the_key_needs_using(payments):
+    def charge(amount):
+        payments.create(amount=payments.count() + amount)
+
+    with pytest.raises(transaction.TransactionManagementError, match="using='postgres'"):
+        idempotent(key=str, scope="elsewhere")(charge)(1)
+    assert idempotent(key=str, scope="reading")(lambda _: payments.count())(1) == 0
+
+    idempotent(key=str, scope="elsewhere", using="default")(charge)(1)
+    assert payments.count() == 1
+
+
 def test_locked_database_costs_no_attempt(app, payments, serve, caplog, monkeypatch):
     monkeypatch.setitem(connections.settings["default"], "OPTIONS", {"timeout": 0.05})
     charge = idempotent(key=lambda: 1, scope="locked")(lambda: payments.create(amount=1).amount)

@@ -3,6 +3,7 @@
 import functools
 import inspect
 import json
+import re
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager, suppress
 from typing import Any, cast
@@ -31,10 +32,11 @@ from ..tasks._definition import Definition
 from ._digest import digest_of
 
 _CREATE = {"sqlite": CREATE_IN_SQLITE, "postgresql": CREATE_IN_POSTGRES}
+_WRITE = re.compile(r"\s*(?:INSERT|UPDATE|DELETE|MERGE|REPLACE)\b", re.IGNORECASE)
 
 
 def idempotent[**P, R](
-    *, key: Callable[..., str | int | UUID], scope: str | None = None, using: str = DEFAULT_DB_ALIAS
+    *, key: Callable[..., str | int | UUID], scope: str | None = None, using: str | None = None
 ) -> Callable[[Callable[P, R]], Callable[P, R | None]]:
     """Decorates a task or a handler, so that its writes through the ORM take effect once per business key.
 
@@ -46,7 +48,7 @@ def idempotent[**P, R](
     Args:
         key: Gets the arguments of the function, and returns the business key, such as a payment id.
         scope: Is required. Functions with the same scope share their keys, so changing it forgets them.
-        using: The alias of the database.
+        using: The alias of the database. Without it, that is `default`, and a write to another one raises.
     """
 
     def decorate(function: Callable[P, R]) -> Callable[P, R | None]:
@@ -65,10 +67,12 @@ def idempotent[**P, R](
             call.apply_defaults()
             record = (scope, key_text(key(*call.args, **call.kwargs)))
 
-            connection = connections[using]
+            connection = connections[using or DEFAULT_DB_ALIAS]
             with ExitStack() as stack:
                 if not _begin(stack, connection, record):
                     return cast(R, outcomes.replay(connection, record, digest))
+                if using is None:
+                    _refuse_other_databases(stack, connection)
                 with _confined_to_transaction(connection), IdempotentCall():
                     check_finished(current_job(), result := function(*args, **kwargs))
                 _execute(connection, STORE_OUTCOME, (digest, outcomes.encode(result), *record))
@@ -149,6 +153,23 @@ def _fully_synchronous(connection: BaseDatabaseWrapper) -> Iterator[None]:
         yield
     finally:
         _execute(connection, f"PRAGMA synchronous = {previous}")
+
+
+def _refuse_other_databases(stack: ExitStack, own: BaseDatabaseWrapper) -> None:
+    """A router can send a write to another database, where it would commit without the key."""
+
+    def check(execute: Callable[..., Any], sql: str, parameters: object, many: bool, context: dict[str, Any]) -> Any:
+        if _WRITE.match(str(sql)):
+            alias = context["connection"].alias
+            raise transaction.TransactionManagementError(
+                f"an idempotent function with its key in the database {own.alias!r} could repeat its write to "
+                f"{alias!r}; pass `using={alias!r}`, or `using={own.alias!r}` to keep the keys and allow the repeat"
+            )
+        return execute(sql, parameters, many, context)
+
+    for connection in connections.all():
+        if connection is not own:
+            stack.enter_context(connection.execute_wrapper(check))
 
 
 @contextmanager
