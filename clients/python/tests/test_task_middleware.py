@@ -402,6 +402,38 @@ def test_jobs_share_nothing_from_the_context_of_the_import(app):
     assert seen["anna"][2] is not seen["ben"][2]
 
 
+def test_start_hook_cannot_leave_a_context_of_flask(app):
+    job = app.task(lambda: None, name="work").enqueue()
+    web = flask.Flask("shop")
+    app.on_start(lambda: web.app_context().push())
+
+    with pytest.raises(RuntimeError, match="all jobs would share its database session"):
+        app.drain()
+    assert job.status()["state_name"] == "pending"
+
+
+def test_drain_passes_on_the_flask_context_of_its_test(app):
+    job = app.task(lambda: flask.current_app.name, name="work").enqueue()
+    app.on_start(lambda: None)
+    with flask.Flask("shop").app_context():
+        app.drain()
+    assert job.result(0) == "shop"
+
+
+@pytest.mark.parametrize("scope", [sentry_sdk.get_isolation_scope, sentry_sdk.get_current_scope])
+def test_each_job_forks_the_sentry_scope_of_a_start_hook(app, scope):
+    app.on_start(lambda: scope().set_tag("site", "shop"))
+
+    @app.task
+    def tag(user: str) -> list[str]:
+        scope().set_tag(user, True)
+        return sorted(scope()._tags)
+
+    jobs = tag.enqueue_many(["anna", "ben"])
+    Context().run(app.drain)
+    assert [job.result(0) for job in jobs] == [["anna", "site"], ["ben", "site"]]
+
+
 def test_inherited_context_shows_no_job_that_has_ended(app):
     """On free-threaded Python, the thread of a pool keeps the context of the job that has started it."""
     contexts = []

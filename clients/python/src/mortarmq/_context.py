@@ -3,6 +3,8 @@
 import decimal
 from contextvars import Context
 
+_SENTRY_SCOPES = ("isolation_scope", "current_scope")
+
 
 def empty_context() -> Context:
     """Has only the caller's `decimal` settings, without which results would change silently.
@@ -16,10 +18,18 @@ def empty_context() -> Context:
 
 
 def copy_for_job(shared: Context) -> Context:
-    """The job gets `decimal` settings of its own, because programs change them in place."""
+    """The job gets `decimal` settings and Sentry scopes of its own, because programs change them in place."""
     context = shared.copy()
     context.run(_copy_decimal_settings)
+    for variable, value in shared.items():
+        if variable.name in _SENTRY_SCOPES and type(value).__module__ == "sentry_sdk.scope":
+            context.run(variable.set, value.fork())
     return context
+
+
+def flask_context(context: Context) -> object:
+    """The application context that is pushed in it, or `None`."""
+    return next((value for variable, value in context.items() if variable.name == "flask.app_ctx"), None)
 
 
 def _copy_decimal_settings() -> None:

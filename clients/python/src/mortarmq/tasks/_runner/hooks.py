@@ -7,6 +7,7 @@ from collections.abc import Callable
 from concurrent.futures import wait
 from contextvars import Context
 
+from ..._context import flask_context
 from ...message import log
 from .._failure import summarize
 from .._registry import Registry
@@ -16,6 +17,10 @@ from .event_loop import EventLoop
 
 _LIMIT_MIN = 5.0
 _CHECK_INTERVAL = 0.25
+_SHARED_FLASK_CONTEXT = (
+    "an on_start hook has pushed an application context of Flask, and all jobs would share its database session; "
+    "give each job its own in an `@app.middleware`, with `with web.app_context(): yield`"
+)
 
 
 class Hooks:
@@ -37,9 +42,14 @@ class Hooks:
 
     def start(self, is_stopping: Callable[[], bool] = lambda: False) -> bool:
         """Raises the error of the first hook that fails. Returns false if one has outlasted the grace period."""
+        # A drain passes on the context of its test, and runs one job at a time.
+        inherited = flask_context(self._context)
         for hook in self._registry.start_hooks:
             if not self._call("on_start", hook, is_stopping):
                 return False
+
+        if flask_context(self._context) is not inherited:
+            raise RuntimeError(_SHARED_FLASK_CONTEXT)
         self._has_started = True
         return True
 
