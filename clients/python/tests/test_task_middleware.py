@@ -309,14 +309,19 @@ def test_failing_start_hook_fails_the_start(app):
     assert (job.status()["state_name"], stops) == ("pending", [])
 
 
-def test_late_registration_warns(app, caplog):
+def test_late_registration_is_refused(app):
     work = app.task(lambda: None, name="work")
-    app.on_start(lambda: (app.middleware(session), app.on_dead(print), work.on_dead(print)))
+
+    @app.on_start
+    def register():
+        for decorate, function in [(app.middleware, session), (app.on_dead, print), (work.on_dead, print)]:
+            with pytest.raises(RuntimeError, match="would have no effect on the running worker"):
+                decorate(function)
+        # A job may import a module only to enqueue its task.
+        app.task(lambda: None, name="lazy").on_dead(print)
+
     app.drain()
     app.on_dead(print)
-    assert [it.partition(",")[0] for it in caplog.messages] == [
-        f"{name} has no effect on the running worker" for name in ("middleware", "on_dead", "on_dead")
-    ]
 
 
 @pytest.mark.parametrize("is_wrapped", [False, True])

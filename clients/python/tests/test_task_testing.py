@@ -131,6 +131,16 @@ def test_raise_errors_stops_at_the_first_failure(app, error):
     assert (job.status()["attempts"], type(error).__name__ in job.status()["last_error"]) == (2, True)
 
 
+@pytest.mark.parametrize("skip_delays", [False, True])
+def test_drain_ends_although_a_job_has_imported_a_task(app, skip_delays):
+    @app.task
+    def work() -> None:
+        app.task(lambda: None, name="lazy")
+
+    work.enqueue()
+    assert app.drain(skip_delays=skip_delays) == 1
+
+
 def test_raise_errors_leaves_later_jobs_alone(app):
     invert = app.task(lambda number: 1 / number, name="invert", ordered=True, max_attempts=1)
     _, later = (invert.options(key="k").enqueue(number) for number in (0, 1))

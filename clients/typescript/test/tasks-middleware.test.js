@@ -157,15 +157,18 @@ test("a start hook that fails takes no job", async () => {
   assert.equal((await job.status()).attempts, 0);
 });
 
-test("a hook that comes too late warns", async (t) => {
+test("a start hook that comes too late warns, and a handler of deaths is refused", async (t) => {
   const { app } = newApp();
   const task = app.task(newName(), () => {});
   await work(t, app);
 
   const texts = warnings(t);
   app.onStart(fail);
-  task.onDead(fail);
-  assert.match(texts.join(), /onStart .* already started,onDead .* already started/);
+  assert.match(texts.join(), /onStart .* already started/);
+  assert.throws(() => task.onDead(fail), /would have no effect on the running worker/);
+  assert.throws(() => app.onDead(fail), /would have no effect on the running worker/);
+  // A job may import a module only to enqueue its task.
+  app.task(newName(), () => {}).onDead(fail);
 });
 
 test("a function does not start if its job was told to stop while middleware waited", async () => {

@@ -175,7 +175,7 @@ export class App<Provided = object> {
     const worker = new TaskWorker(this.client, this.#registry, { ...options, logger });
     if (signal?.aborted) return;
 
-    const running = { tasks: options.tasks };
+    const running = { tasks: options.tasks, served: worker.tasks };
     signal?.addEventListener("abort", worker.stop);
     this.#registry.workers.add(running);
     const parent = (options as SupervisedOptions)[PARENT];

@@ -21,8 +21,8 @@ export class Registry {
   readonly startHooks: Hook[] = [];
   readonly stopHooks: Hook[] = [];
   readonly deadHandlers: DeadHandler[] = [];
-  /** The options of the workers that are running. */
-  readonly workers = new Set<{ tasks?: readonly string[] }>();
+  /** The workers that are running, each with its option `tasks` and the tasks that it serves. */
+  readonly workers = new Set<{ tasks?: readonly string[]; served: Definition[] }>();
   /** The jobs that a drain has suspended in a wait, by their ids. A later drain may wake them. */
   readonly waits = new Map<string, { group: string }>();
 
@@ -49,11 +49,14 @@ export class Registry {
     this.tasks.set(task.name, task);
   }
 
-  /** Returns the function that is the only argument of a method. */
-  accept(method: "use" | "onStart" | "onStop" | "onDead", args: unknown[]): unknown {
+  /** Returns the function that is the only argument of a method. Without a `task`, the method applies to all. */
+  accept(method: "use" | "onStart" | "onStop" | "onDead", args: unknown[], task?: Definition): unknown {
     if (args.length !== 1 || typeof args[0] !== "function") throw new TypeError(`${method} takes one function`);
-    if (this.workers.size > 0 && (method === "onStart" || method === "onDead")) {
+    if (method === "onStart" && this.workers.size > 0) {
       warn(`${method} may have no effect, because the worker has already started`);
+    }
+    if (method === "onDead" && this.workers.values().some(({ served }) => !task || served.includes(task))) {
+      throw new Error("onDead would have no effect on the running worker; use it when the app is imported");
     }
     return args[0];
   }

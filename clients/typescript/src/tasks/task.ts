@@ -156,7 +156,7 @@ export function createTask(
   }
 
   function onDead(...args: unknown[]): void {
-    definition.deadHandlers.push(registry.accept("onDead", args) as DeadHandler);
+    definition.deadHandlers.push(registry.accept("onDead", args, definition) as DeadHandler);
   }
 
   function listJobs(state: JobFilter = "pending"): AsyncGenerator<ListedJob, void> {

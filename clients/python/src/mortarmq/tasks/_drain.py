@@ -5,6 +5,7 @@ import itertools
 import threading
 import time
 from collections import Counter
+from collections.abc import Collection
 from contextlib import closing, suppress
 
 from ..client import Client
@@ -139,6 +140,8 @@ def _feed(worker: LocalWorker, registry: Registry, skip_delays: bool) -> None:
 
 
 def _receive_until_empty(worker: LocalWorker, registry: Registry, skip_delays: bool) -> None:
+    # A job may import further tasks, which this drain does not serve.
+    tasks = registry.runners[worker.runner]
     skips = 0
     while _wait_for_slot(worker):
         # A job may enqueue others, so only a receive that follows the end of every job can be the last.
@@ -147,13 +150,13 @@ def _receive_until_empty(worker: LocalWorker, registry: Registry, skip_delays: b
         if worker.lanes.receive() or (is_last and _wake_parents(registry)):
             continue
 
-        if skip_delays and (job := _skip_delays(registry)):
+        if skip_delays and (job := _skip_delays(registry.client, tasks)):
             if (skips := skips + 1) > _SKIPS_MAX:
                 subject = f"{job['topic']}: the job {job['id']}"
                 raise RuntimeError(f"{subject} is still delayed after {_SKIPS_MAX} skips; does it repeat forever?")
-        elif skip_delays and _skip_pauses(registry):
+        elif skip_delays and _skip_pauses(registry.client, tasks):
             continue
-        elif is_last and not any(_has_due_jobs(registry.client, name) for name in registry.definitions):
+        elif is_last and not any(_has_due_jobs(registry.client, name) for name in tasks):
             return
         else:
             time.sleep(TICK)
@@ -189,19 +192,17 @@ def _wake_parents(registry: Registry) -> bool:
     return bool(over)
 
 
-def _skip_delays(registry: Registry) -> Job | None:
+def _skip_delays(client: Client, tasks: Collection[str]) -> Job | None:
     """Makes up to one batch of waiting jobs due, and returns the first."""
-    client = registry.client
-    lists = (client.list_jobs(name, state, group=GROUP) for name in registry.definitions for state in _WAITING)
+    lists = (client.list_jobs(name, state, group=GROUP) for name in tasks for state in _WAITING)
     jobs = list(itertools.islice(itertools.chain.from_iterable(lists), _BATCH_MAX))
     client.run_now_batch([job["id"] for job in jobs], group=GROUP)
     return jobs[0] if jobs else None
 
 
-def _skip_pauses(registry: Registry) -> bool:
+def _skip_pauses(client: Client, tasks: Collection[str]) -> bool:
     """Ends the pauses that have a duration, and returns whether there were any."""
-    client = registry.client
-    paused = [name for name in registry.definitions if "resumes_in_ms" in client.get_group(name, GROUP)]
+    paused = [name for name in tasks if "resumes_in_ms" in client.get_group(name, GROUP)]
     for name in paused:
         client.resume(name, GROUP)
     return bool(paused)

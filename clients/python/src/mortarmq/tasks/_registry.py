@@ -2,13 +2,12 @@
 
 import os
 import threading
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from weakref import WeakValueDictionary
 
 from .. import _test_brokers
 from .._operations import Operation
 from ..client import AsyncClient, Client
-from ..message import log
 from ._definition import Definition
 from ._results import close_results
 from ._successors import Successors
@@ -40,8 +39,8 @@ class Registry:
         self.stop_hooks: list[Callable[[], object]] = []
         self.dead_handlers: list[Callable[..., object]] = []
         """The `on_dead` handlers for all tasks."""
-        self.runners: set[object] = set()
-        """Those that run its jobs in this process. Each has read the middleware and the handlers at its start."""
+        self.runners: dict[object, Collection[str]] = {}
+        """The tasks of each runner in this process, which has read their middleware and handlers at its start."""
         self.successors = Successors()
         self.waiting_parents: dict[tuple[str, str], tuple[str, ...]] = {}
         """The jobs that `drain` has left in a `step.wait`, by id and group, with the ids that they wait for."""
@@ -84,9 +83,11 @@ class Registry:
             current = self._thread.client = client._to_async()
         return current
 
-    def warn_if_running(self, decorator: str) -> None:
-        if self.runners:
-            log.warning("%s has no effect on the running worker, so use it when the app is imported", decorator)
+    def refuse_if_running(self, decorator: str, task: str | None = None) -> None:
+        """Without a `task`, the decorator applies to all."""
+        if any(task is None or task in served for served in self.runners.copy().values()):
+            remedy = "use it when the app is imported"
+            raise RuntimeError(f"{decorator} would have no effect on the running worker; {remedy}")
 
     def close(self) -> None:
         for client in filter(None, [self._given, *self._defaults.values(), *self._test_clients.values()]):

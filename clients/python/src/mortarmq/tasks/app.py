@@ -117,7 +117,7 @@ class App:
         middleware = Middleware(function)
         if any(it.function == function for it in self._registry.middleware):
             raise ValueError(f"the app already has the middleware {middleware.name}")
-        self._registry.warn_if_running("middleware")
+        self._registry.refuse_if_running("middleware")
         self._registry.middleware.append(middleware)
         return function
 
@@ -151,7 +151,7 @@ class App:
         a handler.
         """
         check_dead_handler(handler)
-        self._registry.warn_if_running("on_dead")
+        self._registry.refuse_if_running("on_dead")
         self._registry.dead_handlers.append(handler)
         return handler
 

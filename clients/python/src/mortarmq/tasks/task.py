@@ -372,7 +372,7 @@ class _BaseTask(Enqueuer[P, R]):
     def on_dead[F: Callable[[DeadJob], object]](self, handler: F) -> F:
         """Registers a function of a `DeadJob` for this task. `App.on_dead` describes when it runs."""
         check_dead_handler(handler)
-        self._registry.warn_if_running("on_dead")
+        self._registry.refuse_if_running("on_dead", self.name)
         self._definition.dead_handlers.append(handler)
         return handler
 

@@ -45,11 +45,11 @@ interface Drain {
 }
 
 export class TaskWorker {
+  readonly tasks: Definition[];
   /** Its tasks, and then the dead letters of those with `onDead` handlers. */
   readonly served: TaskInfo[];
   readonly #client: Client;
   readonly #registry: Registry;
-  readonly #tasks: Definition[];
   readonly #concurrency: number;
   readonly #graceMs: number;
   readonly #hasLogger: boolean;
@@ -69,7 +69,7 @@ export class TaskWorker {
 
     this.#client = client;
     this.#registry = registry;
-    this.#tasks = registry.select(withoutNull(options.tasks));
+    this.tasks = registry.select(withoutNull(options.tasks));
     this.#concurrency = concurrency;
     this.#graceMs = graceMs;
     this.#hasLogger = logger !== console;
@@ -78,16 +78,16 @@ export class TaskWorker {
     });
     this.#drain = drain;
 
-    const withHandlers = this.#tasks.filter((task) => registry.deadHandlersOf(task).length > 0);
-    checkCount(this.#tasks.length, withHandlers.length, registry.tasks.size);
-    this.served = [...this.#tasks.map(infoOf), ...withHandlers.map(deadLetterInfo)];
+    const withHandlers = this.tasks.filter((task) => registry.deadHandlersOf(task).length > 0);
+    checkCount(this.tasks.length, withHandlers.length, registry.tasks.size);
+    this.served = [...this.tasks.map(infoOf), ...withHandlers.map(deadLetterInfo)];
     this.#jobs = new Jobs(this.served);
     this.#topics = new Topics(client, this.#log, this.#stopping.signal);
   }
 
   /** The number of attempts that it has started, without those of `onDead` handlers. */
   get attempts(): number {
-    return this.#tasks.reduce((sum, { name }) => sum + (this.#jobs.tasks.get(name)?.starts ?? 0), 0);
+    return this.tasks.reduce((sum, { name }) => sum + (this.#jobs.tasks.get(name)?.starts ?? 0), 0);
   }
 
   /** The number of jobs of a task that wait for a result. */
@@ -126,8 +126,8 @@ export class TaskWorker {
 
   /** Creates the topics, and returns the declaration of their tasks. */
   async #prepare(file: string): Promise<Declaration> {
-    await this.#topics.open(this.#tasks);
-    return declarationOf(this.#registry, this.#tasks, { file, skipSchedules: this.#drain !== undefined });
+    await this.#topics.open(this.tasks);
+    return declarationOf(this.#registry, this.tasks, { file, skipSchedules: this.#drain !== undefined });
   }
 
   /** Returns false if the worker was stopped before the start hooks. */
@@ -202,7 +202,7 @@ export class TaskWorker {
   #newRunner(report: (report: Report) => void): Runner {
     const registry = this.#registry;
     // The command's first process may have had `onDead` handlers that this one's code lacks.
-    const tasks = this.#tasks.flatMap((task) => [
+    const tasks = this.tasks.flatMap((task) => [
       workOf(registry, task),
       deadLetterWork(this.#client, registry, task, this.#log),
     ]);

@@ -85,7 +85,7 @@ class Runner:
         """Whether the lent thread is that of a test. It then also gets the conclusions, and the user's Ctrl-C."""
         self._unreported: deque[Event] = deque()
         self._preparing: set[str] = set()
-        registry.runners.add(self)
+        registry.runners[self] = self._tasks
 
     def inherit_context(self) -> None:
         """Gives the hooks and jobs the caller's context variables, in which a test may have its fixtures."""
@@ -151,7 +151,7 @@ class Runner:
 
     def close(self) -> None:
         """Follows `end_threads`. It runs the stop hooks, and then ends the event loop."""
-        self._registry.runners.discard(self)
+        self._registry.runners.pop(self, None)
         try:
             self._conclusions.close()
             self.hooks.stop()
