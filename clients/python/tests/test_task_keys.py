@@ -81,6 +81,17 @@ def test_unique_runs_the_last_job_of_each_key(release):
     assert [job.result(0) for job in derived + given] == [1, 2, 1, 5, 5, 5]
 
 
+def test_order_of_a_set_does_not_change_the_derived_key(app):
+    @app.task(unique=True)
+    def index(documents: frozenset[int] = frozenset([8, 0])) -> None: ...
+
+    # These numbers share a slot of a small set, which thus keeps the order of their insertion.
+    for order in ([0, 8], [8, 0], [0, 8, 16], [16, 8, 0]):
+        index.enqueue(frozenset(order))
+    index.enqueue()
+    assert app.drain() == 2
+
+
 @pytest.mark.parametrize("options", [{"unique": True}, {"debounce": 1}, {"unique": True, "ordered": True}])
 def test_unique_task_refuses_key(options):
     with pytest.raises(TypeError, match=r"options\(unique_key=\.\.\.\)"):

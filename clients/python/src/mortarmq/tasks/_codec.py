@@ -24,9 +24,12 @@ class Converter(NamedTuple):
 class Codec:
     """Its methods raise `TypeError` for a value that does not match its annotation."""
 
-    def __init__(self, name: str, function: Callable[..., object], provided: Collection[str]) -> None:
-        """The parameters that are `provided` by middleware are no arguments."""
+    def __init__(
+        self, name: str, function: Callable[..., object], provided: Collection[str], *, is_stable: bool = False
+    ) -> None:
+        """The parameters that are `provided` by middleware are no arguments. `is_stable` applies to every call."""
         self._name = name
+        self._is_stable = is_stable
         self._provided = provided
         self._signature = signature_of(function)
         with _needing_definitions(name):
@@ -59,13 +62,13 @@ class Codec:
         named = dict(zip(self._signature.parameters, args, strict=False), **kwargs)
         self._check_call(args, kwargs, named)
         encoded = {name: self._convert(name, self._converter_of(name).encode, value) for name, value in named.items()}
-        if not is_stable:
+        if not (is_stable or self._is_stable):
             return encoded
         names = [name for name in self._parameters | encoded if name in encoded]
         return {name: with_sorted_sets(named[name], encoded[name]) for name in names}
 
     def without_defaults(self, arguments: Mapping[str, object]) -> dict[str, object]:
-        """Leaves out the encoded arguments that equal their defaults."""
+        """Leaves out the arguments that equal their defaults. They must have been encoded with `is_stable`."""
         defaults = self._defaults
         return {name: it for name, it in arguments.items() if name not in defaults or canonical(it) != defaults[name]}
 
@@ -89,7 +92,8 @@ class Codec:
             if parameter.default is not parameter.empty and name not in self._provided:
                 # No argument can equal a default that has no JSON form, such as a sentinel.
                 with suppress(TypeError):
-                    defaults[name] = canonical(self._convert(name, self._parameters[name].encode, parameter.default))
+                    encoded = self._convert(name, self._parameters[name].encode, parameter.default)
+                    defaults[name] = canonical(with_sorted_sets(parameter.default, encoded))
         return defaults
 
     def _check_call(self, args: tuple[object, ...], kwargs: Mapping[str, object], named: Mapping[str, object]) -> None:

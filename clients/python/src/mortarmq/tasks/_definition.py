@@ -12,7 +12,7 @@ from .._durations import Duration, milliseconds, seconds
 from .._signatures import signature_of
 from ..message import TOPIC_NAME
 from ._codec import Codec
-from ._key import derive_key, with_sorted_sets
+from ._key import derive_key
 from .middleware import provided_parameters
 
 GROUP = "default"
@@ -99,7 +99,7 @@ class Definition:
     @functools.cached_property
     def codec(self) -> Codec:
         """Is built at first use, because an annotation may name a class that its module defines later."""
-        return Codec(self.name, self.function, self.provided.keys())
+        return Codec(self.name, self.function, self.provided.keys(), is_stable=self.is_unique)
 
     def forget_topic(self) -> None:
         """Makes the next enqueue read the topic again."""
@@ -132,8 +132,7 @@ class Definition:
     def digest(self, arguments: Mapping[str, object]) -> str:
         """Identifies the arguments of a call, in any process and under any name of the task."""
         own = {name: it for name, it in arguments.items() if name not in self.provided}
-        payload = self.codec.without_defaults(self.codec.encode_arguments((), own))
-        return derive_key("", with_sorted_sets(own, payload))
+        return derive_key("", self.codec.without_defaults(self.codec.encode_arguments((), own, is_stable=True)))
 
     def headers(self, key: str | None) -> dict[str, str] | None:
         """The headers of a job with this key. They say whether it can be superseded, whatever is deployed later."""
