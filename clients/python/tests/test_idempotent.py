@@ -373,15 +373,10 @@ def test_bad_database_fails_at_decoration():
                 idempotent(database, scope="test", key=Delivery.json)
 
 
-def test_memory_database_warns(caplog):
-    calls = []
-    handler = sqlite.idempotent(":memory:", scope="test", key=Delivery.json)(
-        lambda message, _: calls.append(message.text)
-    )
-
-    handler(Delivery(b"1"))
-    assert calls == ["1"]
-    assert "pass a file" in caplog.text
+@pytest.mark.parametrize("database", [":memory:", ""])
+def test_database_without_a_file_is_refused(database):
+    with pytest.raises(ValueError, match="pass a file"):
+        sqlite.idempotent(database, scope="test", key=Delivery.json)
 
 
 def test_wrapped_pool_works():

@@ -11,7 +11,6 @@ from ._consumer.handler import IdempotentCall, mark_outage
 from ._database import check_finished
 from ._database.decorator import BusinessKey, Decorator, IdempotentFunction, check_key
 from ._database.table import CREATE_IN_SQLITE, READ_OUTCOME, RECORD, STORE_OUTCOME, add_columns_in_sqlite
-from .message import log
 
 _RECORD, _READ_OUTCOME, _STORE_OUTCOME = (it.replace("%s", "?") for it in (RECORD, READ_OUTCOME, STORE_OUTCOME))
 _BUSY_TIMEOUT = 30
@@ -41,7 +40,7 @@ def idempotent(
     if isinstance(database, sqlite3.Connection):
         raise TypeError("database must be a file or a function that opens a connection, not a Connection")
     if database in ("", ":memory:"):
-        log.warning("the database %r forgets each effect and key at once; outside a test, pass a file", database)
+        raise ValueError(f"the database {database!r} forgets each effect and key at once; pass a file, also in a test")
 
     connect = database if callable(database) else functools.partial(sqlite3.connect, database, timeout=_BUSY_TIMEOUT)
 
