@@ -178,6 +178,17 @@ def test_exist_ok_reports_differences(client, topic, caplog):
     assert caplog.messages == [f"the topic {name} exists with lease_ms=120000, not '3m', and stays as it is"]
 
 
+def test_exist_ok_refuses_a_topic_without_the_given_order_schema_or_parent(client, topic):
+    name = f"{topic}-bare"
+    client.create_topic(name, preset="simple")
+    for setting, value in {"order": "key", "schema": {"type": "object"}, "parent": topic}.items():
+        with pytest.raises(ConflictError, match=setting):
+            client.create_topic(name, exist_ok=True, **{setting: value})
+
+    for _ in range(2):
+        client.create_topic(f"{topic}-child", exist_ok=True, parent=topic)
+
+
 def test_worker_is_named(client, topic, start):
     start(topic, lambda message: None)
     (worker,) = until(lambda: client.get_group(topic).get("workers"))

@@ -177,6 +177,15 @@ test("ensureTopic reports differences", async (t) => {
   assert.deepEqual(warnings, [`the topic ${topic} exists with lease_ms=120000, not '3m', and stays as it is`]);
 });
 
+test("ensureTopic refuses a topic without the given order, schema or parent", async () => {
+  const [topic, parent] = [await newTopic({ preset: "simple" }), await newTopic()];
+  for (const [name, value] of Object.entries({ order: "key", schema: { type: "object" }, parent })) {
+    await assert.rejects(client.ensureTopic(topic, { [name]: value }), new RegExp(`ConflictError.*${name}`));
+  }
+
+  for (let i = 0; i < 2; i++) await client.ensureTopic(`${parent}-child`, { parent });
+});
+
 test("dead letters without states are refused", async (t) => {
   const { url } = await stub(t, [200, '{"dead_letters":[{"standing":"pending"}]}']);
   await assert.rejects(new Client(url).listDeadLetters("t", { partition: 0 }), /upgrade the brokers first/);

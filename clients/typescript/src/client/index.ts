@@ -113,7 +113,8 @@ export class Client {
   /**
    * Like `createTopic`, but returns an existing topic as it is, and warns of settings that differ.
    *
-   * @throws {ConflictError} It differs in a given `preset` or `max_priority`.
+   * @throws {ConflictError} It differs in a given `preset` or `max_priority`, or lacks a given `order: "key"`,
+   * `schema` or `parent`.
    */
   async ensureTopic(name: string, settings: Settings = {}): Promise<Topic> {
     checkNoOptions(arguments[2]);

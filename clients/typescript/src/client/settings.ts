@@ -16,7 +16,7 @@ export function withoutUnset(settings: Settings): Settings {
   );
 }
 
-/** Throws if a topic has another preset or other priorities, and warns of other differences. */
+/** Throws if a topic has another preset or priorities, or lacks its order, schema or parent. It warns of the rest. */
 export function checkExisting(topic: Topic, wanted: Settings): void {
   const actual: Record<string, unknown> = { ...UNLISTED, ...topic, ...topic.settings };
 
@@ -27,6 +27,10 @@ export function checkExisting(topic: Topic, wanted: Settings): void {
     const problem = `the topic ${topic.name} exists with ${difference}`;
     if (["preset", "max_priority"].includes(name)) {
       const remedy = `It is fixed at creation: omit \`${name}\`, or use another topic.`;
+      throw new ConflictError(problem, { code: "TOPIC_EXISTS_MISMATCH", remedy });
+    }
+    if ((name === "order" && value === "key") || (["schema", "parent"].includes(name) && !actual[name])) {
+      const remedy = `Give the existing topic that ${name}, or omit \`${name}\`.`;
       throw new ConflictError(problem, { code: "TOPIC_EXISTS_MISMATCH", remedy });
     }
     warn(`${problem}, and stays as it is`);
@@ -47,6 +51,7 @@ function differs(wanted: unknown, actual: unknown): boolean {
 const UNLISTED = {
   max_priority: 0,
   schema: null,
+  parent: null,
   max_ready: null,
   max_ready_bytes: null,
   dead_letter_exchange: null,

@@ -118,8 +118,8 @@ def create_topic(
     """Creates a topic, with settings such as `partitions=1` or `lease_ms="2m"`.
 
     Args:
-        exist_ok: Return an existing topic as it is. If it differs in a given `preset` or `max_priority`, this raises
-            `ConflictError`. Other differences are logged.
+        exist_ok: Return an existing topic as it is. If it differs in a given `preset` or `max_priority`, or lacks a
+            given `order="key"`, `schema` or `parent`, this raises `ConflictError`. Other differences are logged.
         preset: Supplies the settings that nobody sets. `standard`, the default, keeps key order, and retries for
             about a day. `jobs` is the same without order. `simple` has no order, backoff or attempt limit.
         default_group: Whether to create the group `default` now. If nobody reads it, its backlog only grows.

@@ -12,6 +12,7 @@ from ..message import log
 # A topic does not list these unless it has them.
 _OPTIONAL = (
     "schema",
+    "parent",
     "max_ready",
     "max_ready_bytes",
     "dead_letter_exchange",
@@ -42,7 +43,7 @@ def encode_settings(settings: Mapping[str, object]) -> dict[str, object]:
 
 
 def check_existing(topic: Mapping[str, Any], wanted: Mapping[str, object]) -> None:
-    """Raises if a topic has another preset or other priorities, and warns of other differences."""
+    """Raises if a topic has another preset or priorities, or lacks its order, schema or parent. It logs the rest."""
     actual = {"max_priority": 0, **dict.fromkeys(_OPTIONAL), **topic, **topic.get("settings", {})}
 
     for name, value in wanted.items():
@@ -55,6 +56,11 @@ def check_existing(topic: Mapping[str, Any], wanted: Mapping[str, object]) -> No
             error = ConflictError(problem)
             error.code = "TOPIC_EXISTS_MISMATCH"
             error.remedy = f"It is fixed at creation: omit `{name}`, or use another topic."
+            raise error
+        if (name, value) == ("order", "key") or (name in ("schema", "parent") and not actual[name]):
+            error = ConflictError(problem)
+            error.code = "TOPIC_EXISTS_MISMATCH"
+            error.remedy = f"Give the existing topic that {name}, or omit `{name}`."
             raise error
         log.warning("%s, and stays as it is", problem)
 
