@@ -16,6 +16,7 @@ from ipaddress import IPv4Address
 
 import pytest
 from django.core.exceptions import ImproperlyConfigured
+from django.core.management import call_command
 from django.db import DatabaseError, connections, transaction
 from django.test import override_settings
 from django.utils.connection import ConnectionProxy
@@ -387,6 +388,17 @@ class TestIdempotent:
         app.drain()
         assert Counter(job.result() for job in jobs) == Counter([1, 1, 2])
         assert payments.count() == 2
+
+    def test_flush_forgets_the_keys_with_their_effects(self, database, once, payments):
+        charge = once(lambda amount: payments.create(amount=amount).amount)
+        charge(1)
+        call_command("flush", database=database, interactive=False)
+        charge(1)
+        assert payments.count() == 1
+
+        call_command("migrate", database=database, verbosity=0)
+        charge(1)
+        assert payments.count() == 1
 
     def test_key_with_other_arguments_is_rejected(self, app, database, payments):
         @app.task

@@ -38,7 +38,7 @@ def remove(url: str) -> None:
 
 def refuse_inside_test() -> None:
     """Comes before an app uses a broker that no test has started."""
-    if _is_test_running() and not without_redirect and os.environ.get(_OPT_OUT) != "1":
+    if is_test_running() and not without_redirect and os.environ.get(_OPT_OUT) != "1":
         raise RuntimeError(
             "a test is running without a test broker, so this app would use its real one; add the fixture "
             "`mortarmq_broker`, or run the test inside `with mortarmq.testing.Broker():`. "
@@ -47,7 +47,7 @@ def refuse_inside_test() -> None:
         )
 
 
-def _is_test_running() -> bool:
+def is_test_running() -> bool:
     return bool(pytest_tests) or "PYTEST_CURRENT_TEST" in os.environ or _is_unittest_running()
 
 

@@ -11,6 +11,7 @@ from uuid import UUID
 
 from django.db import DEFAULT_DB_ALIAS, InterfaceError, NotSupportedError, OperationalError, connections, transaction
 from django.db.backends.base.base import BaseDatabaseWrapper
+from django.db.models.signals import post_migrate
 
 from .._consumer.handler import DECLARE_TASK, MAY_SKIP, IdempotentCall, mark_outage
 from .._database import check_finished, key_text
@@ -27,6 +28,7 @@ from .._database.table import (
     add_columns_in_sqlite,
 )
 from .._signatures import signature_of
+from .._test_brokers import is_test_running
 from ..tasks import current_job
 from ..tasks._definition import Definition
 from ._digest import digest_of
@@ -109,6 +111,15 @@ class _Outcomes:
             text = first_result(self._name, record, digest, cursor.fetchone())
         result = None if text is None else json.loads(text)
         return self._task.codec.decode_result(result) if self._task else result
+
+
+def _forget_keys_at_flush(using: str, **details: object) -> None:
+    """A `TransactionTestCase` empties only the tables of models. Outside tests, other code sends this signal too."""
+    if "plan" not in details and is_test_running():
+        _execute(connections[using], "DROP TABLE IF EXISTS _mortarmq_handled")
+
+
+post_migrate.connect(_forget_keys_at_flush)
 
 
 def _begin(stack: ExitStack, connection: BaseDatabaseWrapper, record: tuple[str, str]) -> bool:
