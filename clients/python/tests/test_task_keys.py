@@ -309,6 +309,8 @@ def test_conflicting_options_of_a_job():
         index.options(delay=0)
     with pytest.raises(ValueError, match="empty key"):
         index.options(unique_key="")
+    with pytest.raises(TypeError, match="unique_key must be a str"):
+        index.options(unique_key=0)
 
 
 def test_ordered_job_needs_a_key(release):

@@ -248,6 +248,7 @@ test("conflicting options", async () => {
   const { task } = release({ debounceMs: 1 });
   await assert.rejects(task.enqueue(1, { delayMs: 0 }), /omit delayMs/);
   await assert.rejects(task.enqueue(1, { uniqueKey: "" }), /empty key/);
+  await assert.rejects(task.enqueue(1, { uniqueKey: 0 }), /uniqueKey must be a string/);
 });
 
 test("an ordered job needs a key", async () => {

@@ -254,6 +254,7 @@ function checkKeys({ name, options }: Definition, { key, uniqueKey }: EnqueueOpt
     const remedy = "omit it, or pass `{ uniqueKey }` to supersede jobs whatever their input";
     throw new TypeError(`${name}: a unique or debounced task takes no key; ${remedy}`);
   }
+  if (!["string", "undefined"].includes(typeof uniqueKey)) throw new TypeError(`${name}: uniqueKey must be a string`);
   if (uniqueKey === "") throw new RangeError("an empty key supersedes no job; omit it to derive one from the input");
 }
 

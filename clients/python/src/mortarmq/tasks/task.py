@@ -13,7 +13,7 @@ from .._database import outbox
 from .._durations import Duration, seconds
 from .._operations import Operation
 from ..errors import Reject
-from ..message import Outgoing, log
+from ..message import Outgoing, check_str, log
 from . import _django
 from ._checks import check_dead_handler
 from ._definition import GROUP, Definition
@@ -414,6 +414,8 @@ def _given_key(task: Definition, key: str | None, unique_key: str | None) -> str
     if key is not None:
         remedy = "omit it, or write `options(unique_key=...)` to supersede jobs whatever their arguments"
         raise TypeError(f"{task.name}: a unique or debounced task takes no key; {remedy}")
+    if unique_key is not None:
+        check_str("unique_key", unique_key)
     if unique_key == "":
         raise ValueError(f"{task.name}: an empty key supersedes no job; omit it to derive one from the arguments")
     return unique_key
