@@ -366,7 +366,7 @@ def test_a_step_may_change_an_argument_that_no_later_code_reads(steps):
     steps.serve()
     resumed = steps.enqueue(op("hand", change="harmless", script=[sleep("nap", 300)]))
     uninterrupted = steps.enqueue(op("hand", change="rows", script=[run("next")]))
-    assert (steps.result(resumed), steps.result(uninterrupted)) == ([0], [2])
+    assert (steps.result(resumed), steps.result(uninterrupted)) == ([1], [2])
 
 
 def test_a_time_that_has_passed_means_now(steps):

@@ -45,6 +45,7 @@ class Api {
 
 function enter(rows) {
   rows.push(1);
+  return rows;
 }
 
 function take(pages) {
@@ -229,7 +230,8 @@ class Interpreter {
 
   /** As `write`, but the change is in a function that gets the variable, or in its method. */
   async hand({ change, script }) {
-    const [rows, nested, agent, seen, once, client] = [[], { rows: [] }, new Agent(), [], [], new Api()];
+    let rows = [];
+    const [nested, agent, seen, once, client] = [{ rows: [] }, new Agent(), [], [], new Api()];
     const pages = [1, 2].values();
     if (change === "rows") await this.step.run("write", () => enter(rows));
     if (change === "nested") await this.step.run("write", () => enter(nested.rows));
@@ -237,6 +239,7 @@ class Interpreter {
     if (change === "pages") await this.step.run("write", () => take(pages));
     if (change === "harmless") {
       await this.step.run("write", () => enter(once));
+      rows = await this.step.run("replace", async () => enter(rows));
       for (const row of [[], []]) await this.step.run(`row-${pages.next().value}`, () => enter(row));
       await this.step.run("request", () => client.request());
       await this.step.run("count", () => Object.keys(rows));
@@ -250,12 +253,13 @@ class Interpreter {
   async tail({ script = [], fails_at, saves_first }) {
     const notify = (number) => {
       if (number === fails_at && this.attempt === 1) throw new CodedError(number);
-      record("step", { job: this.job, name: `notify ${number}` });
+      if (number >= 0) record("step", { job: this.job, name: `notify ${number}` });
     };
+    const run = (name, number) => this.step.run(name, () => notify(number));
     for (let page = (await this.step.load("page")) ?? 0; page < 3; page++) {
-      await this.step.run(`fetch-${page}`, () => page);
+      await run(`fetch-${page}`, -1);
       await this.step.save("page", saves_first ? page : page + 1);
-      await this.step.run(`notify-${page}`, () => notify(page));
+      await run(`notify-${page}`, page);
     }
     await this.perform(script);
   }

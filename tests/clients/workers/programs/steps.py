@@ -64,6 +64,7 @@ class Api:
 
 def enter(rows):
     rows.append(1)
+    return rows
 
 
 def take(pages):
@@ -300,6 +301,7 @@ class Interpreter:
                     await call(step, "run", name, enter, seen)
             case "harmless":
                 await call(step, "run", "write", enter, once)
+                rows = await call(step, "run", "replace", enter, rows)
                 for row in ([], []):
                     await call(step, "run", f"row-{next(pages)}", enter, row)
                 await call(step, "run", "request", client.request)
@@ -313,10 +315,11 @@ class Interpreter:
         def notify(number):
             if number == fails_at and current_job().attempt == 1:
                 raise CodedError(number)
-            record("step", job=self.job, name=f"notify {number}")
+            if number >= 0:
+                record("step", job=self.job, name=f"notify {number}")
 
         for page in range(await call(step, "load", "page") or 0, 3):
-            await call(step, "run", f"fetch-{page}", abs, page)
+            await call(step, "run", f"fetch-{page}", notify, -1)
             await call(step, "save", "page", page if saves_first else page + 1)
             await call(step, "run", f"notify-{page}", notify, page)
         await self.perform(script)

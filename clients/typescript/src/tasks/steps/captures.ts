@@ -6,7 +6,16 @@ import { types } from "node:util";
 
 import { kindOf } from "../../checks.js";
 import { scopesOf, type Closure } from "./closures.js";
-import { codeAfter, codeOf, mayAdvance, mayAssign, mayAssignMember, mayBeShadowed, mayHandOn } from "./sources.js";
+import {
+  codeAfter,
+  codeOf,
+  fieldsSetIn,
+  mayAdvance,
+  mayAssign,
+  mayAssignMember,
+  mayBeShadowed,
+  mayHandOn,
+} from "./sources.js";
 import { mayMutate, membersIn, namesIn, sourceOf, WORD, wordOf, type Mention } from "./sources.js";
 
 interface Variable extends Mention {
@@ -20,8 +29,8 @@ interface Variable extends Mention {
 /** What the code of a function seems to do to the variables of its run. */
 export interface Uses {
   /** `readSlots` returns the current value, and the size and the items of each container in that. */
-  written: { name: string; readSlots(): unknown[] }[];
-  /** The name of an iterator that it advances. */
+  written: { name: string; readSlots(): unknown[]; isOwn?: true }[];
+  /** The name of an iterator that it advances, or of a field of `this` that it sets. Neither can be compared. */
   advanced: string | undefined;
   /** Whether the same code may do something else at its next call, because it captures a function or hands on a value. */
   mayVary: boolean;
@@ -101,32 +110,41 @@ export class Captures {
       mayAssign(it) || mayAssignMember(it) || (isContainer(it.value) && mayMutate(it));
     const written = variables
       .filter((it) => isWritten(it) && this.#isShared(it))
-      .map((it) => ({ name: it.name, readSlots: () => this.#slotsOf(mayAssign(it) ? it.read() : it.value) }));
+      .map((it) => ({
+        name: it.name,
+        isOwn: true as const,
+        readSlots: () => this.#slotsOf(mayAssign(it) ? it.read() : it.value),
+      }));
 
-    const handed = variables.filter((it) => mayHandOn(it) && this.#laterCodeOf(it) !== undefined);
+    const handed = variables.filter((it) => !isWritten(it) && mayHandOn(it) && this.#laterCodeOf(it) !== undefined);
     const isAdvanced = (it: Variable): boolean =>
-      isIterator(it.value) && !this.#lastingValues.has(it.value) && (mayAdvance(it) || handed.includes(it));
+      isIterator(it.value) &&
+      !this.#lastingValues.has(it.value) &&
+      (mayAdvance(it) || (handed.includes(it) && isIterable(it.value)));
     return {
       written: [...written, ...handed.flatMap((it) => this.#placesIn(it))],
-      advanced: variables.find(isAdvanced)?.name,
+      advanced: variables.find(isAdvanced)?.name ?? this.#fieldSetBy(sourceOf(root)),
       mayVary: variables.some((it) => typeof it.value === "function" || (handed.includes(it) && isNothing(it.value))),
     };
   }
 
-  /** A field that only the methods of its object read is private, like the token of a client. */
+  /** A field that only methods and helpers read is private, like the token of a client. */
   #placesIn(variable: Variable): Uses["written"] {
     const { name, value } = variable;
     if (this.#lastingValues.has(value as object)) return [];
     if (isContainer(value)) return [{ name, readSlots: () => this.#slotsOf(value) }];
     if (!hasFields(value)) return [];
 
-    const later = this.#laterCodeOf(variable) ?? "";
-    const words = namesIn(later);
-    const called = this.#sources.keys().filter((it) => words.has((it as () => void).name));
-    const read = new Set([...membersIn(later, name), ...called.flatMap((it) => membersIn(codeOf(sourceOf(it))))]);
-    return Object.keys(value)
-      .filter((key) => read.has(key))
-      .map((key) => ({ name: `${name}.${key}`, readSlots: () => this.#slotsOf(valuesOf(value, [key])[0]) }));
+    const keys = new Set(membersIn(this.#laterCodeOf(variable) ?? "", name));
+    const fields = [...keys].filter((key) => !key.startsWith("_") && (Object.hasOwn(value, key) || !(key in value)));
+    return fields.map((key) => ({ name: `${name}.${key}`, readSlots: () => this.#slotsOf(valuesOf(value, [key])[0]) }));
+  }
+
+  /** The inspector does not show the `this` of an arrow function. */
+  #fieldSetBy(source: string): string | undefined {
+    const outer = this.#sources.values().filter((it) => it.includes(source));
+    const others = [...outer].map((it) => codeOf(it.replace(source, ""))).join();
+    return fieldsSetIn(codeOf(source)).find((name) => new RegExp(String.raw`${wordOf(name)}(?!\s*=[^=])`).test(others));
   }
 
   /** The code of an outer function that can run after the one which captures a variable, if it names that. */
@@ -140,10 +158,10 @@ export class Captures {
     );
   }
 
-  /** Whether an outer function names it besides its declaration. Otherwise it is private, like a cache. */
+  /** Whether an outer function names it besides its declaration. Otherwise it is private, like a cache or a library's counter. */
   #isShared({ name, source }: Variable): boolean {
     const word = new RegExp(String.raw`(?<!\w\.)${wordOf(name)}`, "g");
-    const outer = this.#sources.values().filter((it) => it.includes(source));
+    const outer = this.#sources.values().filter((it) => it.includes(source) && /\bstep\b|\.run\(/.test(it));
     return outer.some((it) => (codeOf(it.replace(source, "")).match(word)?.length ?? 0) > 1);
   }
 
@@ -232,6 +250,10 @@ function idOf({ title, variables }: Closure): string {
 }
 
 type Collection = unknown[] | Map<unknown, unknown> | Set<unknown>;
+
+function isIterable(value: object): boolean {
+  return Symbol.iterator in value || Symbol.asyncIterator in value;
+}
 
 function isNothing(value: unknown): boolean {
   return value === undefined || value === null;

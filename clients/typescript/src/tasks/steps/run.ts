@@ -83,6 +83,10 @@ export class Run {
     return this.#root.current;
   }
 
+  get functions(): readonly object[] {
+    return this.#host.functions;
+  }
+
   get captures(): Captures {
     return (this.#captures ??= Captures.of(this.#host.functions));
   }
@@ -173,6 +177,7 @@ export class Run {
     let turn, ending;
     try {
       const name = claim();
+      const call = kind === "sleep" || scope.prefix ? undefined : this.#skips.currentCall();
       turn = this.turns.open(name, scope.prefix);
       if (!(await this.#begin(name, turn.hasOvertaken))) return await this.#abandon(turn);
 
@@ -180,7 +185,7 @@ export class Run {
       if (saved?.$step === "open") turn.saved = await this.overtakes.resolve(saved.order);
       const found = saved?.$step === "open" ? undefined : saved;
       if (digests && found?.digests) checkReplay(name, found.digests, digests);
-      if (kind !== "sleep" && !scope.prefix) this.#skips.begin(name, action ?? kind, found === undefined);
+      if (call !== undefined) this.#skips.begin(name, call, found === undefined);
       if (kind === "wait") await this.#reachWait(name, found !== undefined);
       else if (found) this.reporter.skip(name);
       // The first round of a loop can have saved steps.

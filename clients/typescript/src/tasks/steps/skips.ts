@@ -2,13 +2,12 @@
  * Notices a step that a resume skips, because it follows the `save` of its page's cursor.
  *
  * The first step after a save either ends that page or begins the next, and only a resume shows which. Its name is
- * therefore saved, unless the run has already called the same function ahead of its first save.
+ * therefore saved, unless the run has already made the same call ahead of its first save.
  */
 
 import { Refusal } from "./refusal.js";
 import type { SavedValues } from "./saved/index.js";
 import { NEXT_STEP, type Scope } from "./saved/names.js";
-import { sourceOf } from "./sources.js";
 
 type Next = [cursor: string, step: string] | null;
 
@@ -20,8 +19,8 @@ export class Skips {
   readonly #names: Scope;
   /** The saved names of a cursor, and of the step that has followed its last save. */
   #next: Next | undefined;
-  /** The source of each step ahead of the first save. */
-  readonly #firstCodes = new Set<string>();
+  /** Those of the steps between the first use of a cursor and the first save. */
+  readonly #firstCalls = new Set<string>();
   #hasSaved = false;
   /** The last one that was saved, until a step follows. */
   #cursor: string | undefined;
@@ -45,13 +44,21 @@ export class Skips {
     if (cursor !== undefined) [this.#hasSaved, this.#cursor] = [true, cursor];
   }
 
-  /** @param action The function of a `run` step, or the kind of any other. */
-  begin(name: string, action: object | string, isNew: boolean): void {
-    const code = typeof action === "string" ? action : sourceOf(action);
+  /** Identifies the lines that are calling a step, if that matters. */
+  currentCall(): string | undefined {
+    if (this.#next === undefined || (this.#hasSaved && this.#cursor === undefined)) return undefined;
+    const { stackTraceLimit } = Error;
+    Error.stackTraceLimit = FRAMES_MAX;
+    const lines = new Error().stack?.split("\n");
+    Error.stackTraceLimit = stackTraceLimit;
+    return lines?.filter((it) => !it.includes("node:")).join();
+  }
+
+  begin(name: string, call: string, isNew: boolean): void {
     const cursor = this.#cursor;
     this.#cursor = undefined;
-    if (!this.#hasSaved) this.#firstCodes.add(code);
-    if (cursor === undefined || !isNew || this.#firstCodes.has(code)) return;
+    if (!this.#hasSaved) this.#firstCalls.add(call);
+    if (cursor === undefined || !isNew || this.#firstCalls.has(call)) return;
 
     const refusal = this.findRefusal();
     if (refusal) throw refusal;
@@ -78,3 +85,5 @@ export class Skips {
     this.#saved.set(NEXT_STEP, next);
   }
 }
+
+const FRAMES_MAX = 16;

@@ -30,9 +30,14 @@ export function namesIn(code: string): Set<string> {
   return new Set(withoutProperties.match(WORD));
 }
 
-/** The names of the members that it reads of this variable, or of any. */
-export function membersIn(code: string, variable?: string): string[] {
-  return code.match(new RegExp(String.raw`(?<=${variable ? wordOf(variable) : ""}\??\.)[\w$]+`, "g")) ?? [];
+/** The names of the members that it reads of a variable. */
+export function membersIn(code: string, variable: string): string[] {
+  return code.match(new RegExp(String.raw`(?<=${wordOf(variable)}\??\.)[\w$]+`, "g")) ?? [];
+}
+
+/** As `this.total`. An assignment with `??=` or `||=` only fills a cache. */
+export function fieldsSetIn(code: string): string[] {
+  return code.match(/\bthis\.#?[\w$]+(?=\s*([-+*/]?=(?![=>])|\+\+|--|\.push\())/g) ?? [];
 }
 
 /** Spares most loops a call of the inspector in each round. */
@@ -54,8 +59,10 @@ export function mayMutate({ name, code }: Mention): boolean {
   return new RegExp(String.raw`${target}\s*\??\.(${MUTATORS})\(|${loop}`).test(code);
 }
 
+/** A `read` at a given position does not. */
 export function mayAdvance({ name, code }: Mention): boolean {
-  return new RegExp(String.raw`${wordOf(name)}\.(next|take)\(`).test(code);
+  const call = String.raw`(next|take|update)\(|read\((?!([^,;]*,){3}|[^;]*\bposition\b)`;
+  return new RegExp(String.raw`${wordOf(name)}\.(${call})`).test(code);
 }
 
 /** Whether the function passes it or a member as an argument, or calls a method of it. */
@@ -69,6 +76,9 @@ export function codeAfter(inner: string, variable: string, outer: string): strin
   const start = outer.indexOf(inner);
   if (start < 0) return "";
   const before = codeOf(outer.slice(0, start));
+  // The step's value replaces the variable.
+  if (new RegExp(String.raw`${wordOf(variable)}\s*=\s*await\b[^;{}\n]*\([^;{}]*$`).test(before)) return "";
+
   const pattern = String.raw`(\b(const|let|var)\b[^;=]*|(?<parameter>\([^()]*(?=[^()]*\)\s*(=>|\{))))${wordOf(variable)}`;
   const declaration = [...before.matchAll(new RegExp(pattern, "g"))].at(-1);
   const between = before.slice(declaration?.index);

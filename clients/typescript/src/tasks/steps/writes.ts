@@ -22,8 +22,9 @@ export class Writes {
   }
 
   /** Call it just before the step's function. The inspector is slower than a step, so it sees harmless code only once. */
-  static of(action: object, run: { captures: Captures }): Writes | undefined {
+  static of(action: object, run: { captures: Captures; functions: readonly object[] }): Writes | undefined {
     const source = sourceOf(action);
+    const harmless = harmlessByTask.getOrInsertComputed(run.functions[0] ?? Writes, () => new Set());
     if (harmless.has(source)) return undefined;
 
     const uses = run.captures.usesOf(action);
@@ -39,7 +40,8 @@ export class Writes {
     for (const [at, variable] of this.#uses.written.entries()) {
       const [before = [], after] = [this.#before[at], variable.readSlots()];
       // A resume gets a change from a step that returns the variable.
-      if (after.length > 1 && form.$step === "value" && isDeepStrictEqual(after[0], form.value)) continue;
+      if (variable.isOwn && after.length > 1 && form.$step === "value" && isDeepStrictEqual(after[0], form.value))
+        continue;
       const index = before.findIndex(
         (old, slot) => !Object.is(old, after[slot]) && digestOfValue(old) !== digestOfValue(after[slot]),
       );
@@ -51,6 +53,7 @@ export class Writes {
   checkReplay(step: string, wrote: NonNullable<Form["wrote"]>): void {
     const { written, advanced } = this.#uses;
     if (advanced === wrote[0]) {
+      if (advanced.startsWith("this.")) throw lacking(step, advanced);
       const problem = `the step "${step}" has advanced "${advanced}", which this resume would repeat`;
       throw new Refusal(`${problem}; take the items outside the step`);
     }
@@ -59,11 +62,15 @@ export class Writes {
     // A run may have the change anyway, as from a database, or because another branch has made it.
     const [name, index, digest] = wrote;
     if (written.some((it) => it.name === name && digestOfValue(it.readSlots()[index]) === digest)) {
-      const problem = `the step "${step}" has changed "${name}", which this resume lacks`;
-      throw new Refusal(`${problem}; let the step return a value, and make the change outside it`);
+      throw lacking(step, name);
     }
   }
 }
 
+function lacking(step: string, variable: string): Refusal {
+  const problem = `the step "${step}" has changed "${variable}", which this resume lacks`;
+  return new Refusal(`${problem}; let the step return a value, and make the change outside it`);
+}
+
 /** The sources of the functions that change no variable of their run. */
-const harmless = new Set<string>();
+const harmlessByTask = new WeakMap<object, Set<string>>();

@@ -22,6 +22,7 @@ from .cursors import Cursors
 from .errors import explicit_causes
 from .open_step import POLL_INTERVAL, AsyncStep, OpenStep, Round, inside_run
 from .order import Order
+from .reads import Reads
 from .saved import MISSING, Values
 from .skips import Skips
 from .transactions import check_no_transaction
@@ -102,6 +103,10 @@ class Steps(ABC):
     @functools.cached_property
     def captures(self) -> Captures:
         return Captures(self._task_functions)
+
+    @functools.cached_property
+    def reads(self) -> Reads:
+        return Reads(self.captures)
 
     @property
     def has_unsaved_work(self) -> bool:

@@ -40,7 +40,7 @@ async def run(step: OpenStep, call: functools.partial[Any], converter: Converter
             check_replay(step.name, saved["digests"], digests)
 
         if saved is MISSING:
-            writes = Writes(step.steps.captures, call) if Writes.are_possible(call) else None
+            writes = Writes(step.steps.captures, step.steps.reads, call) if Writes.are_possible(call) else None
 
             def annotate(record: dict[str, Any]) -> dict[str, Any]:
                 return cursors.add_to(writes.add_to(record) if writes else record, digests)
@@ -210,7 +210,7 @@ async def _call_in_middleware(step: OpenStep, call: Callable[..., Any], provided
 
 def _check_writes(step: OpenStep, call: functools.partial[Any], saved: dict[str, Any]) -> None:
     if "wrote" in saved:
-        Writes(step.steps.captures, call).check_replay(step.name, saved["wrote"])
+        Writes(step.steps.captures, step.steps.reads, call).check_replay(step.name, saved["wrote"])
 
 
 def _code_of(call: functools.partial[Any]) -> object:

@@ -1,13 +1,16 @@
 """Notices a step that a resume skips, because it follows the `save` of its page's cursor.
 
 The first step after a save either ends that page or begins the next, and only a resume shows which. Its name is
-therefore saved, unless the run has already called the same function ahead of its first save.
+therefore saved, unless the run has already made the same call ahead of its first save.
 """
 
+import sys
+import traceback
 from collections.abc import Container
 from typing import TYPE_CHECKING
 
 from ...errors import Reject
+from .captures import is_own_file
 from .saved import MISSING, Values
 
 if TYPE_CHECKING:
@@ -25,8 +28,8 @@ class Skips:
         self._next: list[str] | None = None
         """The saved names of a cursor, and of the step that has followed its last save."""
         self._is_read = False
-        self._first_codes: set[object] = set()
-        """The code of each step ahead of the first save."""
+        self._first_calls: set[object] = set()
+        """Those of the steps between the first use of a cursor and the first save."""
         self._has_saved = False
         self._cursor: str | None = None
         """The last one that was saved, until a step follows."""
@@ -50,9 +53,9 @@ class Skips:
 
     def begin(self, step: OpenStep, code: object, *, is_new: bool) -> None:
         cursor, self._cursor = self._cursor, None
-        if not self._has_saved:
-            self._first_codes.add(code)
-        elif cursor and is_new and code not in self._first_codes:
+        if self._is_read and not self._has_saved:
+            self._first_calls.add(_call_of(code))
+        elif cursor and is_new and _call_of(code) not in self._first_calls:
             self.check()
             self._put([cursor, step.name])
             self.is_unflushed = True
@@ -69,3 +72,9 @@ class Skips:
         self._next = names
         self._values.put(_NEXT_STEP, names)
         self._values.flushes_at_close = True
+
+
+def _call_of(code: object) -> object:
+    """Identifies a step's function, and the lines that call it."""
+    stack = traceback.walk_stack(sys._getframe())
+    return code, *((frame.f_code, line) for frame, line in stack if is_own_file(frame.f_code.co_filename))

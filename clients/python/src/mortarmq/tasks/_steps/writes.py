@@ -5,6 +5,7 @@ A change counts only if other code can miss it. Many are private, as when a clie
 
 from collections.abc import Callable, Iterator
 from contextlib import suppress
+from dataclasses import is_dataclass
 from functools import partial
 from io import IOBase
 from itertools import chain, count
@@ -14,7 +15,7 @@ from typing import Any, NamedTuple
 from ...errors import Reject
 from .captures import Captures, Variable, attributes_of, is_data, is_same
 from .cursors import digest_of
-from .reads import is_read_later
+from .reads import Reads
 from .saved import with_extra
 from .uses import uses_of
 
@@ -28,16 +29,16 @@ class _Place(NamedTuple):
 
     name: str
     read: Callable[[], Any]
-    is_shared: Callable[[], bool]
-    """Whether other code reads it."""
+    is_read_later: Callable[[], bool] | None = None
+    """`None` if the step's own code changes it, and other code is known to read it."""
 
 
 class Writes:
     """Create it just before the step's function is called, or would be."""
 
-    def __init__(self, captures: Captures, call: partial[Any]) -> None:
+    def __init__(self, captures: Captures, reads: Reads, call: partial[Any]) -> None:
         self._captures = captures
-        self._places = list(_places_of(captures, call))
+        self._places = list(_places_of(captures, reads, call))
         self._before = [self._slots_of(it.read()) for it in self._places]
 
     @staticmethod
@@ -54,9 +55,10 @@ class Writes:
     def add_to(self, record: dict[str, Any]) -> dict[str, Any]:
         """Follows the step's function. It notes an iterator, or a changed slot with a digest of its old value."""
         for place, before in zip(self._places, self._before, strict=True):
-            change = self._find_change(before, value := place.read())
+            if (change := self._find_change(before, value := place.read())) is None:
+                continue
             # A resume gets a change from a step that returns the variable.
-            if change is not None and not _is_equal(value, record.get("value")) and place.is_shared():
+            if place.is_read_later() if place.is_read_later else not _is_equal(value, record.get("value")):
                 return with_extra(record, wrote=[place.name, *change])
         return record
 
@@ -91,24 +93,35 @@ class Writes:
         return [value, *chain.from_iterable((size, *(items or ())) for _, size, items in contents)]
 
 
-def _places_of(captures: Captures, call: partial[Any]) -> Iterator[_Place]:
+def _places_of(captures: Captures, reads: Reads, call: partial[Any]) -> Iterator[_Place]:
     """First the variables that a local function itself changes, and then all that a function could be handed."""
+    own = set()
     for function, variables in _local_functions(call):
         uses = uses_of(function.__code__)
         for it in variables:
             is_written = it.name in uses.assigned or (it.name in uses.mutated and is_data(it.value))
-            if (is_written or (uses.takes_items and _is_iterator(it.value))) and not captures.is_lasting(it):
-                yield _Place(it.name, partial(getattr, it, "value"), lambda: True)
+            is_advanced = uses.takes_items and _is_iterator(it.value) and not hasattr(type(it.value), "execute")
+            if (is_written or is_advanced) and not captures.is_lasting(it):
+                own.add(it.name)
+                yield _Place(it.name, partial(getattr, it, "value"))
 
+    names = getattr(getattr(call.func, "__code__", None), "co_names", (getattr(call.func, "__name__", ""),))
     for it in captures.variables_of(call):
-        if type(value := it.value) in _SCALARS or captures.is_lasting_value(value):
+        if type(value := it.value) in _SCALARS or it.name in own or captures.is_lasting_value(value):
             continue
-        if _is_iterator(value) or (is_data(value) and not _has_methods(value)):
-            yield _Place(it.name, partial(getattr, it, "value"), partial(is_read_later, captures, value, None))
+
+        is_read = partial(reads.has, it.name, value)
+        if _is_temporary_file(value):
+            yield _Place(it.name, partial(getattr, value, "file"), partial(is_read, None))
+        elif hasattr(type(value), "execute"):
+            # A database cursor is usually reused for new queries.
+            if "fetchmany" in names and "execute" not in names and captures.is_iterator_of_run(value):
+                yield _Place(it.name, partial(getattr, it, "value"), partial(is_read, None))
+        elif (_is_iterator(value) and "seek" not in names) or _is_record(value):
+            yield _Place(it.name, partial(getattr, it, "value"), partial(is_read, None))
         else:
             for name in attributes_of(value):
-                is_shared = partial(is_read_later, captures, value, name)
-                yield _Place(f"{it.name}.{name}", partial(getattr, value, name, None), is_shared)
+                yield _Place(f"{it.name}.{name}", partial(getattr, value, name, None), partial(is_read, name))
 
 
 def _local_functions(call: partial[Any]) -> Iterator[tuple[FunctionType, list[Variable]]]:
@@ -121,9 +134,17 @@ def _local_functions(call: partial[Any]) -> Iterator[tuple[FunctionType, list[Va
             functions += {used for variable in variables if type(used := variable.value) is FunctionType} - {*functions}
 
 
-def _has_methods(value: object) -> bool:
-    """A dataclass with public methods may be a client."""
-    return any(type(it) is FunctionType and name[0] != "_" for name, it in vars(type(value)).items())
+def _is_record(value: object) -> bool:
+    """A container or a model of pydantic. A dataclass with public methods may be a client."""
+    kind = type(value)
+    if is_dataclass(kind):
+        members = (it for base in kind.__mro__ for it in vars(base).items())
+        return not any(type(it) is FunctionType and name[0] != "_" for name, it in members)
+    return is_data(value) or hasattr(kind, "model_dump")
+
+
+def _is_temporary_file(value: object) -> bool:
+    return type(value).__module__ == "tempfile" and hasattr(value, "file")
 
 
 def _is_equal(value: object, saved: object) -> bool:
@@ -134,9 +155,8 @@ def _is_equal(value: object, saved: object) -> bool:
 
 
 def _is_iterator(value: object) -> bool:
-    """A database cursor is reused for new queries."""
-    kind = type(value)
-    return (hasattr(kind, "__next__") or hasattr(kind, "__anext__")) and not hasattr(kind, "execute")
+    """Includes a hash."""
+    return any(hasattr(type(value), it) for it in ("__next__", "__anext__", "hexdigest"))
 
 
 def _position_of(value: object) -> int | None:
