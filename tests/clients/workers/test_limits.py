@@ -13,7 +13,7 @@ LIMITS = [
     ("tasks._worker.state:BLOCKED_LEASES_MAX", "command/pool:BLOCKED_LEASES_MAX", 1),
     ("tasks._worker.state:STOP_TIMEOUT", "consumer/index:CANCELLATION_MS", 1000),
     ("tasks._worker.dispatcher:_START_TIMEOUT", "dispatcher/protocol:START_WAIT_MS", 1000),
-    ("tasks._worker.dispatcher:_WAITING_MAX", "dispatcher/pool:WAITING_MAX", 1),
+    ("tasks._worker.dispatcher:_WAITING_MAX", "dispatcher/dispatcher:WAITING_MAX", 1),
     ("tasks._worker.dispatcher:_SUSPECTS_MAX", "dispatcher/jobs:SUSPECTS_MAX", 1),
     ("tasks._worker.lanes:_EARLY_POLLS", "dispatcher/intake:EARLY_POLLS", 1),
     ("tasks._worker.leases:_BATCH_BYTES_MAX", "dispatcher/route:SETTLEMENTS_BYTES_MAX", 1),

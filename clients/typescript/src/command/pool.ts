@@ -1,9 +1,9 @@
 /** The command's processes: which gets a job, and when each is replaced. It does I/O only through `Subprocess`. */
 
 import { CANCELLATION_MS } from "../consumer/index.js";
+import { WAITING_MAX, type Dispatcher } from "../dispatcher/dispatcher.js";
 import type { Job, Jobs } from "../dispatcher/jobs.js";
 import type { Log } from "../dispatcher/log.js";
-import { WAITING_MAX, type Pool } from "../dispatcher/pool.js";
 import { monotonicMs, RELEASE, START_WAIT_MS, subjectOf } from "../dispatcher/protocol.js";
 import type { Report, Settlement } from "../dispatcher/protocol.js";
 import { describeInterruption, Slots } from "../dispatcher/slots.js";
@@ -64,7 +64,7 @@ class Process extends Slots {
   }
 }
 
-export class ProcessPool implements Pool {
+export class Pool implements Dispatcher {
   readonly size: number;
   readonly #jobs: Jobs;
   readonly #options: PoolOptions;
@@ -201,7 +201,7 @@ export class ProcessPool implements Pool {
     await Promise.all(busy.map(({ child }) => child.ended));
   }
 
-  /** Ends every process. Call it when the dispatcher has stopped. */
+  /** Ends every process. Call it when the lanes have stopped. */
   async end(): Promise<void> {
     const now = performance.now();
     const processes = [...this.#processes];

@@ -2,8 +2,8 @@
 
 import { CANCELLATION_MS } from "../consumer/index.js";
 import type { Declaration } from "../dispatcher/declarer.js";
-import { Dispatcher } from "../dispatcher/index.js";
 import { Jobs } from "../dispatcher/jobs.js";
+import { Lanes } from "../dispatcher/lanes.js";
 import { MortarMQError } from "../errors.js";
 import { Nodes } from "../nodes.js";
 import { logOutages } from "../outage.js";
@@ -12,7 +12,7 @@ import { taskNames } from "../tasks/worker/index.js";
 import type { Arguments } from "./arguments.js";
 import { serveHealth } from "./health.js";
 import { Forwarder, ServiceLog } from "./log.js";
-import { ProcessPool } from "./pool.js";
+import { Pool } from "./pool.js";
 import type { Hello, Role } from "./protocol.js";
 import { RelayedNodes } from "./relay.js";
 import { Subprocess } from "./subprocess.js";
@@ -85,11 +85,11 @@ export class Supervisor {
     const stop = (failure?: { error: unknown }): void => {
       service.stopping(pool.serving);
       pool.close();
-      dispatcher.stop(failure);
+      lanes.stop(failure);
     };
     const changed = (): void => {
       forwarder.flush();
-      dispatcher.changed();
+      lanes.changed();
     };
     const onStarted = (): void => {
       service.started(pool.serving);
@@ -98,7 +98,7 @@ export class Supervisor {
     const jobs = new Jobs(tasks);
     const spawn = (): Subprocess => this.#spawn(hello, "replacement");
     const limits = { processes, concurrency, graceMs, maxJobs, maxMemoryBytes, startMaxMs };
-    const pool: ProcessPool = new ProcessPool(jobs, {
+    const pool: Pool = new Pool(jobs, {
       ...limits,
       log,
       spawn,
@@ -107,9 +107,9 @@ export class Supervisor {
       stop,
     });
     const declaration = hello.declaration as Declaration;
-    const dispatcher = new Dispatcher(nodes, jobs, pool, { declaration, graceMs, log, onStarted });
+    const lanes = new Lanes(nodes, jobs, pool, { declaration, graceMs, log, onStarted });
     for (const child of children) pool.add(child);
-    this.#isReady = () => dispatcher.isServing && pool.serving.length > 0;
+    this.#isReady = () => lanes.isServing && pool.serving.length > 0;
 
     if (nodes instanceof RelayedNodes) {
       const reason = hello.hasOwnTransport
@@ -129,7 +129,7 @@ export class Supervisor {
     logOutages(nodes, log);
 
     try {
-      await dispatcher.run();
+      await lanes.run();
       // The app's logger ends with the last child.
       if (hello.hasLogger) service.stopped();
     } finally {

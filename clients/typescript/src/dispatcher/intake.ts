@@ -1,9 +1,9 @@
 /** Decides which tasks a dispatcher asks for, and deals with those that the broker cannot serve. */
 
 import { BATCH_MAX } from "../consumer/leases.js";
+import type { Dispatcher } from "./dispatcher.js";
 import type { Jobs } from "./jobs.js";
 import type { Log } from "./log.js";
-import type { Pool } from "./pool.js";
 import { isDeadLetterTopic } from "./protocol.js";
 import { isTemporary, type Receive, type WorkResponse } from "./route.js";
 
@@ -18,7 +18,7 @@ export interface IntakeOptions {
 export class Intake {
   readonly #jobs: Jobs;
   readonly #log: Log;
-  readonly #pool: Pool;
+  readonly #dispatcher: Dispatcher;
   readonly #recreate: (task: string) => void;
   readonly #undeclared: ReadonlySet<string>;
   /** The status of each topic that had an error in the last response, so that it is logged once. */
@@ -27,17 +27,17 @@ export class Intake {
   /** The number of further settlements that leave their slots to the poll. */
   #earlyPolls = 0;
 
-  constructor(jobs: Jobs, pool: Pool, { log, recreate, undeclared }: IntakeOptions) {
+  constructor(jobs: Jobs, dispatcher: Dispatcher, { log, recreate, undeclared }: IntakeOptions) {
     this.#jobs = jobs;
     this.#log = log;
-    this.#pool = pool;
+    this.#dispatcher = dispatcher;
     this.#recreate = recreate;
     this.#undeclared = undeclared;
   }
 
   /** The `receive` of a request, or nothing if no task may have another job. */
   receive(max: number, waitMs: number): Receive | undefined {
-    const { waitingMax } = this.#pool;
+    const { waitingMax } = this.#dispatcher;
     const behindBroker = this.#tasksBehindBroker();
     const topics = [];
     const running: [string, number][] = [];
@@ -102,7 +102,7 @@ export class Intake {
     for (const { task, hasUnsavedSteps } of [...unanswered, ...writing]) {
       const count = (counts.get(task.name) ?? 0) + 1;
       counts.set(task.name, count);
-      if (hasUnsavedSteps || count >= this.#pool.size) names.add(task.name);
+      if (hasUnsavedSteps || count >= this.#dispatcher.size) names.add(task.name);
     }
 
     // Settlements that the broker cannot take hold no slot, so nothing else limits their number.

@@ -4,10 +4,10 @@ import { isIntegerIn, withoutNull } from "../../checks.js";
 import { nodesOf, type Client } from "../../client/index.js";
 import type { Parent } from "../../command/protocol.js";
 import type { Declaration } from "../../dispatcher/declarer.js";
-import { Dispatcher } from "../../dispatcher/index.js";
+import { LocalDispatcher } from "../../dispatcher/dispatcher.js";
 import { Jobs } from "../../dispatcher/jobs.js";
+import { Lanes } from "../../dispatcher/lanes.js";
 import { checkLogger, Log, writeRecord, type Logger } from "../../dispatcher/log.js";
-import { LocalPool } from "../../dispatcher/pool.js";
 import { isDeadLetterTopic, type Report, type TaskInfo } from "../../dispatcher/protocol.js";
 import { logOutages } from "../../outage.js";
 import type { Attempt, Work } from "../../runner/attempt.js";
@@ -142,10 +142,10 @@ export class TaskWorker {
     const nodes = nodesOf(this.#client);
     const log = this.#log;
     const runner = this.#newRunner((report) => {
-      pool.handleReport(report, performance.now());
-      if (report.type !== "started" && report.type !== "concluding") dispatcher.changed();
+      dispatcher.handleReport(report, performance.now());
+      if (report.type !== "started" && report.type !== "concluding") lanes.changed();
     });
-    const pool = new LocalPool(this.#jobs, {
+    const dispatcher = new LocalDispatcher(this.#jobs, {
       concurrency: this.#concurrency,
       stuckMaxMs: this.#drain ? Infinity : this.#graceMs,
       log,
@@ -153,7 +153,7 @@ export class TaskWorker {
       fail: this.#fail,
     });
     const standby = new Standby(nodes, this.served);
-    const dispatcher = new Dispatcher(nodes, this.#jobs, pool, {
+    const lanes = new Lanes(nodes, this.#jobs, dispatcher, {
       declaration,
       graceMs: this.#graceMs,
       log,
@@ -165,9 +165,9 @@ export class TaskWorker {
       },
     });
 
-    this.#stopDispatcher = dispatcher.stop.bind(dispatcher);
+    this.#stopDispatcher = lanes.stop.bind(lanes);
     try {
-      await dispatcher.run();
+      await lanes.run();
     } finally {
       this.#stopping.abort();
       runner.close();

@@ -5,8 +5,8 @@ import type { Log } from "./log.js";
 import { RELEASE, type Order, type Report } from "./protocol.js";
 import { describeInterruption, Slots } from "./slots.js";
 
-/** The runners of a dispatcher. Times are by `performance.now`. */
-export interface Pool {
+/** Decides for the runners of a worker, while its `Lanes` make the requests. Times are by `performance.now`. */
+export interface Dispatcher {
   /** The number of jobs that can run at once. */
   readonly size: number;
   /** The number of waiting jobs at which a task gets no more. */
@@ -35,7 +35,7 @@ export interface LocalOptions {
 }
 
 /** One runner on the dispatcher's own event loop, which can be neither killed nor replaced. There is no I/O here. */
-export class LocalPool implements Pool {
+export class LocalDispatcher implements Dispatcher {
   readonly size: number;
   readonly waitingMax = WAITING_MAX;
   readonly #jobs: Jobs;

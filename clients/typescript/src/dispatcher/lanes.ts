@@ -1,5 +1,5 @@
 /**
- * Holds the leases of a task worker, and makes all its requests for jobs. It runs none of the application's code.
+ * Makes all requests of a dispatcher for its jobs. It runs none of the application's code.
  *
  * Each kind of request has a loop with one request at a time, whatever the number of tasks. A busy worker does not
  * poll: each settlement also asks for the next jobs. Tasks whose shard is down have loops of their own for settlements
@@ -17,10 +17,10 @@ import type { Nodes } from "../nodes.js";
 import { backOff, outageLogOf } from "../outage.js";
 import type { Standby } from "../standby/index.js";
 import { Declarer, type Declaration } from "./declarer.js";
+import type { Dispatcher } from "./dispatcher.js";
 import { Intake } from "./intake.js";
 import type { Job, Jobs } from "./jobs.js";
 import type { Log } from "./log.js";
-import type { Pool } from "./pool.js";
 import { RELEASE, type Interruption } from "./protocol.js";
 import { Renewer } from "./renewer.js";
 import { fitIntoRequest, isOutageOfRoute, isTemporary, WorkRoute } from "./route.js";
@@ -28,7 +28,7 @@ import type { Outcome, Receive, WorkResponse } from "./route.js";
 import { HEARTBEAT_MS } from "./slots.js";
 import { Writer } from "./writer.js";
 
-export interface DispatcherOptions {
+export interface LanesOptions {
   declaration: Declaration;
   graceMs: number;
   log: Log;
@@ -45,12 +45,12 @@ interface Lane {
   isUnavailable: boolean;
 }
 
-/** Feeds a pool until it is stopped. Call `changed` after the pool has changed by itself. */
-export class Dispatcher {
+/** Feeds a dispatcher until it is stopped. Call `changed` after the dispatcher has changed by itself. */
+export class Lanes {
   readonly #nodes: Nodes;
   readonly #jobs: Jobs;
-  readonly #pool: Pool;
-  readonly #options: DispatcherOptions;
+  readonly #dispatcher: Dispatcher;
+  readonly #options: LanesOptions;
   readonly #tickMs: number;
   readonly #route: WorkRoute;
   readonly #declarer: Declarer;
@@ -71,10 +71,10 @@ export class Dispatcher {
   #isSettleFailureLogged = false;
   #failure: { error: unknown } | undefined;
 
-  constructor(nodes: Nodes, jobs: Jobs, pool: Pool, options: DispatcherOptions) {
+  constructor(nodes: Nodes, jobs: Jobs, dispatcher: Dispatcher, options: LanesOptions) {
     this.#nodes = nodes;
     this.#jobs = jobs;
-    this.#pool = pool;
+    this.#dispatcher = dispatcher;
     this.#options = options;
     // The cost of an idle poll grows with its tasks, but a stopping worker waits for the last one.
     this.#pollWaitMs = options.pollWaitMs ?? clamp(10 * jobs.tasks.size, 1000, 5000);
@@ -86,9 +86,13 @@ export class Dispatcher {
     for (const { settings } of declaration.tasks) this.#fitPollWait(settings);
     this.#writer = new Writer(nodes, jobs, log);
     this.#route = new WorkRoute(nodes, jobs, standby);
-    const declared = { ...declaration, slots: pool.size };
+    const declared = { ...declaration, slots: dispatcher.size };
     this.#declarer = new Declarer(nodes, declared, { log, recreate: this.#recreate, standby });
-    this.#intake = new Intake(jobs, pool, { log, recreate: this.#recreate, undeclared: this.#declarer.undeclared });
+    this.#intake = new Intake(jobs, dispatcher, {
+      log,
+      recreate: this.#recreate,
+      undeclared: this.#declarer.undeclared,
+    });
     this.#renewer = new Renewer(jobs, this.#route, {
       timeoutMs: nodes.timeoutMs,
       log,
@@ -118,7 +122,7 @@ export class Dispatcher {
 
   changed(): void {
     this.#options.standby?.recordProgress();
-    this.#pool.advance(performance.now());
+    this.#dispatcher.advance(performance.now());
     this.#conditions.check();
   }
 
@@ -156,7 +160,7 @@ export class Dispatcher {
 
   /** A new topic has neither the task's schedule nor the group of its `onDead` handlers. */
   readonly #recreate = (task: string): void => {
-    this.#pool.prepare(task);
+    this.#dispatcher.prepare(task);
     this.#declarer.repeat(task);
   };
 
@@ -170,7 +174,7 @@ export class Dispatcher {
       this.#interrupt(job, "shutdown");
     }
     await this.#conditions.until(() => unfinished().length === 0, CANCELLATION_MS);
-    await this.#pool.abandon();
+    await this.#dispatcher.abandon();
   }
 
   #isSettled(): boolean {
@@ -180,7 +184,7 @@ export class Dispatcher {
   /** How many jobs to ask for now. No two requests may fill the same slots. */
   #wanted(): number {
     if (this.#isStopping || !this.#hasDeclared) return 0;
-    return Math.min(this.#pool.free(performance.now()) - this.#jobs.asked, BATCH_MAX);
+    return Math.min(this.#dispatcher.free(performance.now()) - this.#jobs.asked, BATCH_MAX);
   }
 
   async #poll(): Promise<void> {
@@ -236,7 +240,7 @@ export class Dispatcher {
       // The response to a request from before a pause can arrive after the pause is confirmed.
       const mayBePaused = job.task.pauses > 0 || sentAt < job.task.pausedAt;
       if (this.#isStopping || mayBePaused || now >= job.deadline) this.#jobs.finish(job, RELEASE);
-      else this.#pool.place(job, now);
+      else this.#dispatcher.place(job, now);
     }
 
     const refusal = this.#intake.handleErrors(errors);
@@ -393,7 +397,7 @@ export class Dispatcher {
       const now = performance.now();
       await nextTurn();
       this.#renewer.expire(now);
-      this.#pool.check(now);
+      this.#dispatcher.check(now);
       this.#reportSlowJobs(now);
       this.changed();
     }
