@@ -15,8 +15,8 @@ from multiprocessing.connection import Connection
 from .._http import HttpRequest, Response, Timeouts, Transport, TransportError
 from ..client import Client
 
-CONNECTIONS = 5
-"""One for each lane, and one for the declarations."""
+CONNECTIONS = 7
+"""One for each of the three lanes, one for each kind of retry, and one for the declarations."""
 
 
 class RelayTransport(Transport):

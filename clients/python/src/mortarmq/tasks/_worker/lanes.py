@@ -77,11 +77,15 @@ class Lanes:
         self._give_up_at = math.inf
         self._topic_errors: dict[str, int] = {}
         """The statuses that have been logged, by topic."""
+        self._running: set[Callable[[], None]] = set()
+        """The lanes that have a thread."""
+        self._failing_since: dict[str, float] = {}
+        """For each failing task. It is infinite once the failure is logged."""
 
     def start(self, *, polls: bool = True) -> None:
         self._polls = polls
         for lane in [self._settle, self._renew, self._retry] + ([self._poll] if polls else []):
-            threading.Thread(target=self._supervise, args=(lane,), name="mortarmq", daemon=True).start()
+            self._start(lane)
 
     def is_reachable(self) -> bool:
         return self._has_connected and not self._is_failing and not self._client._nodes.outage.is_down
@@ -143,9 +147,14 @@ class Lanes:
             self._closed.wait(sent_at + _EMPTY_POLL_INTERVAL - monotonic())
         return bool(response["messages"])
 
+    def _start(self, lane: Callable[[], None]) -> None:
+        self._running.add(lane)
+        threading.Thread(target=self._supervise, args=(lane,), name="mortarmq", daemon=True).start()
+
     def _supervise(self, lane: Callable[[], None]) -> None:
         try:
             lane()
+            self._running.remove(lane)
         except BaseException as error:
             self.fail(error)
 
@@ -190,24 +199,30 @@ class Lanes:
             self._renew_due(are_retries=False)
 
     def _retry(self) -> None:
-        failing_since: dict[str, float] = {}
-        write_at = -math.inf
+        """Each kind of retry has a thread while it has work. On one, a request that hangs would let leases expire."""
+        leases = self._leases
         while not self._closed.wait(_CHECK_INTERVAL):
             with self._monitor:
-                failing_since = {name: failing_since.get(name, monotonic()) for name in self._leases.failing_tasks}
-            if failing_since:
-                self._renew_due(are_retries=True)
+                self._failing_since = {it: self._failing_since.get(it, monotonic()) for it in leases.failing_tasks}
+                has_work = {
+                    self._retry_renewals: bool(leases.failing_tasks and leases.held),
+                    self._retry_settlements: bool(leases.retries),
+                    self._store_writes: bool(leases.writing),
+                }
+            for lane in has_work:
+                if has_work[lane] and lane not in self._running:
+                    self._start(lane)
 
-            if self._leases.writing and monotonic() >= write_at:
-                self._store_writes()
-                write_at = monotonic() + (self._pause if self._leases.writing else 0)
+    def _retry_renewals(self) -> None:
+        self._renew_due(are_retries=True)
 
-            # After an outage, there may be many batches.
-            for _ in range(0, len(self._leases.retries), BATCH_MAX):
-                with self._monitor:
-                    batch = self._leases.take(self._leases.retries)
-                self._settle_batch(batch, None)
-            self._warn_of_failures(failing_since)
+    def _retry_settlements(self) -> None:
+        # After an outage, there may be many batches.
+        for _ in range(0, len(self._leases.retries), BATCH_MAX):
+            with self._monitor:
+                batch = self._leases.take(self._leases.retries)
+            self._settle_batch(batch, None)
+        self._warn_of_failures()
 
     def _store_writes(self) -> None:
         """Stores the finished work that jobs have left behind. It makes one failing request for each task at most."""
@@ -221,6 +236,8 @@ class Lanes:
                 else:
                     with self._monitor:
                         self._leases.record_write(attempt, is_stored=is_stored)
+        if failing:
+            self._closed.wait(self._pause)
 
     def _store_write(self, attempt: Attempt, write: Write) -> bool | None:
         """Returns `None` if it must be repeated."""
@@ -235,14 +252,14 @@ class Lanes:
             return False
         return True
 
-    def _warn_of_failures(self, failing_since: dict[str, float]) -> None:
+    def _warn_of_failures(self) -> None:
         """Warns once for each task, except in an outage, which has its own line."""
         problems = {}
         with self._monitor:
             for name in {attempt.task.name for attempt in self._leases.retries} & self._leases.failing_tasks.keys():
-                is_lasting = monotonic() > failing_since.get(name, math.inf) + _WARN_AFTER
+                is_lasting = monotonic() > self._failing_since.get(name, math.inf) + _WARN_AFTER
                 if is_lasting and not self._client._nodes.outage.is_down:
-                    failing_since[name] = math.inf
+                    self._failing_since[name] = math.inf
                     problems[name] = self._leases.failing_tasks[name]
         warn_of_tasks("cannot settle jobs, and will keep trying", problems)
 
