@@ -106,7 +106,7 @@ class Leases:
         elif result["status"] != 204:
             write = attempt.log.warning if settlement.result is None else attempt.log.error
             write("cannot be settled with %s: %s", settlement.action, result.get("error"))
-            if result["status"] in (400, 413) and (plain := _plainest_form(settlement)) != settlement:
+            if (plain := _plainest_form(settlement)) != settlement:
                 self.settle(attempt, plain)
                 return
         del self.held[attempt]
@@ -169,7 +169,7 @@ def _is_stored(attempt: Attempt, result: Result, now: float) -> bool:
 
 
 def _plainest_form(settlement: Settlement) -> Settlement:
-    """Replaces a settlement that was refused as invalid or too large."""
+    """Replaces a settlement that was refused for good, as when it is invalid or too large."""
     if settlement.action == "ack":
         return Settlement("ack", "the broker or a proxy has refused it" if settlement.result else None)
     return Settlement("release" if settlement.action == "postpone" else settlement.action)
