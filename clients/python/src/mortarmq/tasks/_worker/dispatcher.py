@@ -342,10 +342,13 @@ class Dispatcher(ABC):
         attempt.runner.free_slots += 1
         self._free_slots += 1
 
+    def _may_resume(self, attempt: Attempt, runner: RunnerState) -> bool:
+        return runner.free_slots > 0 and self._free_slots > self._promised
+
     def _grant_slots(self, now: float) -> None:
         for attempt in list(self._resuming):
             runner = attempt.runner
-            if runner and runner.free_slots > 0 and self._free_slots > self._promised:
+            if runner and self._may_resume(attempt, runner):
                 self._end_wait(attempt)
                 self._take_slot(attempt)
                 runner.command(protocol.Resume(attempt.number))

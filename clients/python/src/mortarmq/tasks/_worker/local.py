@@ -31,7 +31,8 @@ class LocalDispatcher(Dispatcher):
         super().__init__(slots, grace)
         self.runner = RunnerState(slots)
         self.runners.append(self.runner)
-        self._isolated: Attempt | None = None
+        self._isolated: list[Attempt] = []
+        """The suspects that have started. Some may have ended."""
         self._exhausted_at = math.inf
         """Since when stuck jobs have held every slot."""
 
@@ -59,7 +60,17 @@ class LocalDispatcher(Dispatcher):
         return 0 if self._suspects or self._is_isolating() else super()._wanted()
 
     def _is_isolating(self) -> bool:
-        return self._isolated is not None and self._isolated.has_slot and not self._isolated.is_stuck
+        return any(_is_running(it) or it in self._resuming for it in self._isolated)
+
+    def _is_alone(self, suspect: Attempt) -> bool:
+        """Whether a crash would end no lease of a job that could have been finished first."""
+        others = (it for it in self.leases.held if it is not suspect and it not in self._suspects)
+        return not self._requested and all(it.settlement is None and not _is_running(it) for it in others)
+
+    def _may_resume(self, attempt: Attempt, runner: RunnerState) -> bool:
+        if not super()._may_resume(attempt, runner):
+            return False
+        return self._is_alone(attempt) if attempt in self._isolated else not any(map(_is_running, self._isolated))
 
     def _queue_suspect(self, attempt: Attempt) -> None:
         if self._suspects or self._is_isolating():
@@ -75,12 +86,11 @@ class LocalDispatcher(Dispatcher):
             self._finish(attempt, RELEASE)
 
     def _start_suspects(self, now: float) -> None:
-        others = (it for it in self.leases.held if it is not self._suspects[0])
-        is_alone = all(it.settlement is None and it.runner and (it.is_stuck or not it.has_slot) for it in others)
-        if is_alone and not self._requested and self._free_slots > 0:
-            self._isolated = self._suspects.popleft()
-            self._assign(self._isolated, self.runner)
-            self._send(self.runner, [self._isolated], now)
+        if self._is_alone(self._suspects[0]) and self._free_slots > 0:
+            suspect = self._suspects.popleft()
+            self._isolated = [*(it for it in self._isolated if it.settlement is None), suspect]
+            self._assign(suspect, self.runner)
+            self._send(self.runner, [suspect], now)
 
     def _handle_stuck(self, attempt: Attempt, runner: RunnerState, now: float) -> None:
         # A job that is about to die gets its one error when it has stopped.
@@ -93,6 +103,10 @@ class LocalDispatcher(Dispatcher):
 
     def _handle_damage(self, runner: RunnerState, cause: str) -> None:
         """This process cannot be replaced."""
+
+
+def _is_running(attempt: Attempt) -> bool:
+    return attempt.has_slot and not attempt.is_stuck
 
 
 class LocalWorker:
