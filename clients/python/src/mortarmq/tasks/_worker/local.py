@@ -36,9 +36,10 @@ class LocalDispatcher(Dispatcher):
         self._exhausted_at = math.inf
         """Since when stuck jobs have held every slot."""
 
-    def is_done(self) -> bool:
-        """Whether only stuck jobs are left."""
-        return all(attempt.is_stuck for attempt in self.runner.attempts.values())
+    def is_done(self, now: float) -> bool:
+        """Whether only stuck jobs are left, which have had the grace period. Their retries can run beside them."""
+        is_late = now >= min(self.grace_ends_at, self._exhausted_at + self.grace)
+        return all(attempt.is_stuck and is_late for attempt in self.runner.attempts.values())
 
     def fail_if_exhausted(self, now: float) -> None:
         """Stops the worker when stuck jobs have held every slot for the grace period."""
@@ -162,8 +163,11 @@ class LocalWorker:
             self.runner.end_threads()
 
     def _wait_for_end(self) -> bool:
+        def is_done() -> bool:
+            return self.lanes.is_done(are_jobs_done=self.dispatcher.is_done(monotonic()))
+
         with self.monitor:
-            return self.monitor.wait(lambda: self.lanes.is_done(are_jobs_done=self.dispatcher.is_done()), TICK)
+            return self.monitor.wait(is_done, TICK)
 
     def _handle(self, *events: Event) -> None:
         with self.monitor:
