@@ -8,7 +8,6 @@ import math
 
 from ..message import log
 from ..tasks._worker.dispatcher import Dispatcher
-from ..tasks._worker.logs import is_fatal
 from ..tasks._worker.protocol import RELEASE, Settlement
 from ..tasks._worker.state import BLOCKED_LEASES_MAX, STOP_TIMEOUT, Attempt, RunnerState, list_ids
 from .arguments import Arguments
@@ -129,8 +128,7 @@ class Pool(Dispatcher):
         if self.is_stopping and settlement.action == "nack":
             cause = (settlement.reason or "").partition("\n")[0]
             attempt.log.warning("has failed while the worker stops, and loses no attempt: %s", cause)
-            keeps_delay = settlement.delay_ms and not is_fatal(attempt.message, settlement)
-            settlement = Settlement("postpone", delay_ms=settlement.delay_ms) if keeps_delay else RELEASE
+            settlement = Settlement("postpone", delay_ms=settlement.delay_ms) if settlement.delay_ms else RELEASE
         super()._record_end(attempt, settlement)
 
     def _handle_damage(self, runner: RunnerState, cause: str) -> None:
