@@ -73,8 +73,8 @@ class Pool(Dispatcher):
         # The signal that stops the worker may have ended this process too.
         cause = (None if self.is_stopping else crash) or runner.exceeded_limit
         charges = {attempt: nack for attempt in started if (nack := _charge(attempt, runner, cause))}
-        is_blocked = runner.is_blocked or runner.is_loop_blocked
-        is_culprit_unknown = bool(cause) or (is_blocked and not charges)
+        # Only a blocked event loop shows which job holds it.
+        is_culprit_unknown = bool(cause) or runner.is_blocked or (runner.is_loop_blocked and not charges)
 
         for attempt, nack in charges.items():
             attempt.log.failure(nack, str(nack.reason))
