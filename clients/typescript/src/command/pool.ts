@@ -157,7 +157,7 @@ export class Pool implements Dispatcher {
 
   advance(now: number): void {
     for (const job of this.#jobs.resuming) {
-      if (this.#jobs.taken >= this.size) break;
+      if (this.#jobs.taken + this.#jobs.promised >= this.size) break;
       if (job.slots && job.slots.taken < this.#options.concurrency) job.slots.resume(job);
     }
 

@@ -73,7 +73,7 @@ export class LocalDispatcher implements Dispatcher {
 
   advance(): void {
     for (const job of this.#jobs.resuming) {
-      if (!this.#hasFreeSlot()) break;
+      if (!this.#hasFreeSlot() || this.#jobs.taken + this.#jobs.promised >= this.size) break;
       if (!this.#suspects.has(job)) this.#slots.resume(job);
     }
 

@@ -127,6 +127,8 @@ export class Jobs {
   taken = 0;
   /** The number of jobs that the requests in flight have asked for. */
   asked = 0;
+  /** The slots reserved by receives that do not wait. No resuming job may take them. */
+  promised = 0;
   /** The ids of the jobs that must run alone, oldest first. */
   readonly #suspects = new Set<string>();
   /** The sum of `pauses` of all tasks. */

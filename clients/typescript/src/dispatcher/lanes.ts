@@ -216,13 +216,16 @@ export class Lanes {
   /** Keeps the slots of a request until its jobs are placed. */
   async #ask(receive: Receive, request: Promise<WorkResponse>): Promise<WorkResponse> {
     const sentAt = performance.now();
+    const promised = receive.wait_ms > 0 ? 0 : receive.max;
     this.#jobs.asked += receive.max;
+    this.#jobs.promised += promised;
     try {
       const response = await request;
       this.#accept(response, sentAt);
       return response;
     } finally {
       this.#jobs.asked -= receive.max;
+      this.#jobs.promised -= promised;
       this.changed();
     }
   }
