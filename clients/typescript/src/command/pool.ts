@@ -341,10 +341,12 @@ export class Pool implements Dispatcher {
   #handleFailedStart(process: Process, { text }: Ending, now: number): void {
     const { log, stop } = this.#options;
     const { suspect } = process;
-    if (suspect && (suspect.interruption || this.#isStopping)) process.finish(suspect, RELEASE);
-    else if (suspect) process.requeue(suspect);
-    if (this.#isStopping) return;
+    if (suspect?.interruption || this.#isStopping) {
+      if (suspect) process.finish(suspect, RELEASE);
+      return;
+    }
 
+    if (suspect) process.requeue(suspect);
     this.#pausedUntil = now + RESTART_PAUSE_MS;
 
     // Another process may hold something that the app needs, such as a port, and one that is on its way out frees it.
@@ -357,8 +359,8 @@ export class Pool implements Dispatcher {
     stop({ error: new WorkerError(`${FAILURES_MAX} processes in a row could not start`) });
   }
 
-  #checkStart({ child, spawnedAt }: Process, now: number): void {
-    if (this.#isStopping || now - spawnedAt > this.#options.startMaxMs) child.kill();
+  #checkStart({ child, spawnedAt, suspect }: Process, now: number): void {
+    if (this.#isStopping || suspect?.interruption || now - spawnedAt > this.#options.startMaxMs) child.kill();
   }
 
   #checkMemory(process: Process, now: number): void {
