@@ -180,7 +180,9 @@ export class Slots {
   #recordBlock(now: number): void {
     if (this.blockedMs(now) === 0) return;
     const { started } = this;
-    if (started.length > 1) for (const job of started) job.wasBlocked = true;
+    if (started.length < 2) return;
+    // A job that was told to stop while the loop still turned was overdue without the block.
+    for (const job of started) job.wasBlocked ||= (job.interruption?.at ?? Infinity) >= this.#seenAt;
   }
 }
 
