@@ -30,6 +30,7 @@ export function blame(jobs: Jobs, slots: Slots, { pid, fault, culprit }: Death, 
   for (const job of [...slots.jobs.values()]) {
     const cause = job.interruption?.cause;
     if (!job.isStarted || (cause && cause !== "timeout")) {
+      if (fault && cause === "lost" && job === (named ?? job)) jobs.suspect(job);
       slots.finish(job, RELEASE);
     } else if (cause === "timeout") {
       charge(job, timeoutReason(job.task));
