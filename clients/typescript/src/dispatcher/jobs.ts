@@ -222,6 +222,11 @@ export class Jobs {
     if (this.#suspects.size > SUSPECTS_MAX) this.#suspects.delete(oldest);
   }
 
+  /** Lets the later attempts of a job share a process again. */
+  clearSuspicion({ fields }: Job): void {
+    this.#suspects.delete(fields.id);
+  }
+
   #keepWrites(job: Job, { action }: Settlement): void {
     if (action !== "ack" && action !== "committed" && job.interruption?.cause !== "canceled") {
       job.writes = [...(job.unanswered?.values() ?? [])].flat();

@@ -158,6 +158,8 @@ export class Slots {
         if (report.hasTimedOut) this.charge(job, timeoutReason(job.task));
         else this.finish(job, report.settlement);
         if (!report.hasTimedOut && job.fatalError !== undefined) this.deaths.set(job.serial, job);
+        // A released job may not have got to its fault.
+        if (job.settlement?.action !== "release" && !job.isStuck) this.#all.clearSuspicion(job);
     }
   }
 
