@@ -66,9 +66,10 @@ class Process extends Slots {
 
 export class Pool implements Dispatcher {
   readonly size: number;
+  /** A stuck job ends with its process. */
+  readonly isExhausted = false;
   readonly #jobs: Jobs;
   readonly #options: PoolOptions;
-  /** The number of slots. */
   readonly #processes = new Set<Process>();
   /** No process is started before this time. */
   #pausedUntil = -Infinity;

@@ -11,6 +11,8 @@ export interface Dispatcher {
   readonly size: number;
   /** The number of waiting jobs at which a task gets no more. */
   readonly waitingMax: number;
+  /** Whether its only jobs are stuck, and have held every slot for the grace period. */
+  readonly isExhausted: boolean;
   /** The number of new jobs that could start now. */
   free(now: number): number;
   /** Starts a job that has just arrived. It may instead release the job, or leave a suspect queued. */
@@ -38,6 +40,7 @@ export interface LocalOptions {
 export class LocalDispatcher implements Dispatcher {
   readonly size: number;
   readonly waitingMax = WAITING_MAX;
+  isExhausted = false;
   readonly #jobs: Jobs;
   readonly #options: LocalOptions;
   readonly #slots: Slots;
@@ -97,9 +100,9 @@ export class LocalDispatcher implements Dispatcher {
 
     const stuck = this.#slots.started.filter((job) => job.isStuck).length;
     this.#allStuckSince = stuck < concurrency ? undefined : (this.#allStuckSince ?? now);
-    if (now - (this.#allStuckSince ?? now) > stuckMaxMs) {
-      fail(new Error(`jobs that do not stop hold all ${concurrency} slots; ${STUCK_REMEDY}`));
-    }
+    const hasFailed = now - (this.#allStuckSince ?? now) > stuckMaxMs;
+    this.isExhausted = hasFailed && stuck === this.#jobs.unfinished;
+    if (hasFailed) fail(new Error(`jobs that do not stop hold all ${concurrency} slots; ${STUCK_REMEDY}`));
   }
 
   prepare(task: string): void {

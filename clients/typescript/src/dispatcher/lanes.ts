@@ -166,7 +166,8 @@ export class Lanes {
 
   async #finishJobs(): Promise<void> {
     const unfinished = (): Job[] => [...this.#jobs.held].filter((job) => !job.isDecided);
-    await this.#conditions.until(() => this.#jobs.unfinished + this.#jobs.writing.size === 0, this.#options.graceMs);
+    const isDone = (): boolean => this.#jobs.unfinished === 0 || this.#dispatcher.isExhausted;
+    await this.#conditions.until(() => isDone() && this.#jobs.writing.size === 0, this.#options.graceMs);
     this.#writer.isHurried = true;
 
     for (const job of unfinished()) {
