@@ -50,7 +50,8 @@ export class Runner {
     if (verb === "finish") {
       this.jobs.delete(id);
       const hasTimedOut = words[0] === "stopped" && job.cause === "timeout";
-      this.#report({ type: "finished", serial, settlement: settlementOf(words, options), hasTimedOut });
+      const settlement = settlementOf(hasTimedOut ? ["nack"] : words, options);
+      this.#report({ type: "finished", serial, settlement, hasTimedOut });
     } else if (verb === "enter" || verb === "leave") {
       this.#report({ type: "stepping", serial, isInStep: verb === "enter" });
     } else if (verb === "return") {
