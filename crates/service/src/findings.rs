@@ -70,7 +70,9 @@ impl Queue {
         let mut seen = BTreeSet::new();
         stuck.retain(|finding| seen.insert((finding.topic.clone(), finding.child_topic.clone())));
 
-        view.add(FindingsView::of(stuck));
+        let mut stuck = FindingsView::of(stuck);
+        hide_in_findings(caller, &self.catalog(), &mut stuck);
+        view.add(stuck);
         QueryReply { position, is_stale, result: Ok(view) }
     }
 

@@ -170,14 +170,15 @@ fn dead_letter_supplies_a_trimmed_message() {
 
 #[test]
 #[ignore = "slow"]
-fn messages_need_the_consume_grant() {
+fn messages_and_ids_need_a_grant_to_read() {
     let cluster = Cluster::secured(1, &[]);
     let admin = &cluster.apis[0];
     let ids = publish(&admin.create("mail", json!({})), 1, &json!({"payload": "salary"}));
 
     for action in ["produce", "create", "consume"] {
         let mail = admin.create_user(action, json!([{"action": action, "patterns": ["mail"]}])).topic("mail");
-        assert_eq!(list(&mail, "state=pending"), ids);
+        let expected = if action == "consume" { ids[0].clone() } else { json!(null) };
+        assert_eq!(list(&mail, "state=pending"), [expected]);
         assert_eq!(fields(&mail, "state=pending", "/message")[0].is_object(), action == "consume", "{action}");
     }
 }
