@@ -63,8 +63,11 @@ class Process:
         self.runner.jobs.clear()
         self._channel.close()
 
+    def close(self):
+        self._channel.close()
+
     def _has_commands(self):
-        if self.status is not None:
+        if not self._channel.is_open:
             return False
         self.runner.inbox += self._channel.receive()
         return self.runner.inbox and not self.runner.is_blocked

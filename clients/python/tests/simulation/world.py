@@ -66,6 +66,8 @@ class World:
                 self._runners[int(words[0]) - 1].is_blocked = verb == "block"
             case "crash":
                 self._processes[int(words[0]) - 1].end(-signal.SIGSEGV)
+            case "close":
+                self._processes[int(words[0]) - 1].close()
             case "grow":
                 self._processes[int(words[0]) - 1].resident_bytes = 2 * MEMORY_MAX
             case _ if not self._broker.apply(verb, words, options):

@@ -14,7 +14,7 @@ from contextlib import suppress
 from .._consumer.signals import STOP_SIGNALS
 from ..tasks._worker.clock import monotonic
 from ..tasks._worker.state import RunnerState
-from .channel import CHILD_VARIABLE, Channel, Log, Orders, ParentMessage
+from .channel import CHILD_VARIABLE, Channel, Exit, Log, Orders, ParentMessage
 from .logs import fields_of
 
 
@@ -36,7 +36,8 @@ class Child:
         self.is_first = tasks is None
         self.started_at = monotonic()
         self.exit_by: float | None = None
-        """Is set when it is told to exit."""
+        """When it is killed, if it has no more jobs."""
+        self._is_told_to_exit = False
         self.is_killed = False
         self.unlogged: deque[logging.LogRecord] = deque()
         """The records that it was sent and has not begun to emit, the oldest first."""
@@ -45,7 +46,7 @@ class Child:
     @property
     def is_ending(self) -> bool:
         """Whether the supervisor has killed it, or told it to exit."""
-        return self.is_killed or self.exit_by is not None
+        return self.is_killed or self._is_told_to_exit
 
     @property
     def is_serving(self) -> bool:
@@ -59,6 +60,12 @@ class Child:
     def log(self, record: logging.LogRecord) -> None:
         self.unlogged.append(record)
         self.send(Log(fields_of(record)))
+
+    def end_by(self, deadline: float) -> None:
+        """A channel closes just before a crash shows in the exit status, and that must not pass for a requested end."""
+        self.exit_by = deadline
+        self._is_told_to_exit = self.channel.is_open
+        self.send(Exit())
 
     def kill(self) -> None:
         self.is_killed = True

@@ -28,7 +28,7 @@ from ..tasks._worker.state import RunnerState
 from ..tasks.worker import log_start, log_stop
 from . import relay
 from .arguments import Arguments
-from .channel import ChildMessage, Exit, Failed, Hello, Logged, Settings
+from .channel import ChildMessage, Failed, Hello, Logged, Settings
 from .health import HealthServer
 from .inbox import Inbox
 from .logs import ForwardingHandler
@@ -291,9 +291,8 @@ class Supervisor:
         elif child.exit_by is not None and now >= child.exit_by:
             log.warning("worker %d exits without waiting for its threads, because the grace period is over", runner.pid)
             child.kill()
-        elif runner.is_retired and not runner.attempts and not child.is_ending and not self._awaits_broker(runner):
-            child.exit_by = now + max(self._exit_time(now), _EXIT_TIME_MIN)
-            child.send(Exit())
+        elif runner.is_retired and not runner.attempts and child.exit_by is None and not self._awaits_broker(runner):
+            child.end_by(now + max(self._exit_time(now), _EXIT_TIME_MIN))
 
     def _exit_time(self, now: float) -> float:
         """Stop hooks get a grace period of their own, because a job may have used up the first."""
