@@ -87,6 +87,12 @@ impl Node {
         self.engine.base.replica.applied_log_index()
     }
 
+    /// The log index of the last entry.
+    #[must_use]
+    pub fn last_log_index(&self) -> u64 {
+        self.engine.base.replica.last_log_index()
+    }
+
     /// The log index of the last entry, if all entries are applied.
     #[must_use]
     pub fn applied_log_end(&self) -> Option<u64> {

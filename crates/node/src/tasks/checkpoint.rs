@@ -7,6 +7,7 @@ use mortarmq_types::{CommitIndex, MonotonicTime, Mutant};
 
 use crate::api::output::Output;
 use crate::base::Base;
+use crate::tasks::erasure::Erasure;
 
 /// Checkpoint progress.
 #[derive(Clone, Debug, Default)]
@@ -17,9 +18,7 @@ pub(crate) struct Checkpoints {
     copied_bytes: u64,
     /// Topics that were deleted since then.
     pub(super) deleted_topics: u32,
-    /// Whether a topic was deleted since the journal was last erased.
-    pub(super) erases_journal: bool,
-    pub(super) next_erasure_at: MonotonicTime,
+    pub(super) erasure: Erasure,
     /// The file size of the last durable checkpoint, in bytes; 0 before the first.
     pub(super) last_bytes: u64,
     /// The number of files that it had to sync.
@@ -46,7 +45,13 @@ impl Checkpoints {
     /// Starts from a durable checkpoint.
     pub(crate) fn at(log_index: u64, term: u64) -> Self {
         let applied = (log_index, term);
-        Self { durable: log_index, applied, terms: (0, term), ..Self::default() }
+        Self {
+            durable: log_index,
+            applied,
+            terms: (0, term),
+            erasure: Erasure::after_checkpoint(log_index),
+            ..Self::default()
+        }
     }
 
     /// Sets the size of the durable checkpoint's file.

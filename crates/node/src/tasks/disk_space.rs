@@ -26,7 +26,7 @@ impl Checkpoints {
     /// Requests the checkpoint that removes a deleted topic's files: at once if space is low or many have piled up.
     pub(crate) fn note_topic_deleted(&mut self, base: &Base) {
         self.deleted_topics += 1;
-        self.erases_journal = true;
+        self.erasure.note_deletion();
         if base.disk.is_low || self.deleted_topics >= DELETED_TOPICS_MAX {
             return self.request(MonotonicTime::ZERO);
         }
@@ -41,14 +41,18 @@ impl Checkpoints {
 
     /// After a deletion, has the journal files with the topic's messages removed instead of recycled, by the next checkpoint.
     pub(crate) fn erase_journal(&mut self, base: &mut Base, now: Now) {
-        if !self.erases_journal || now.monotonic < self.next_erasure_at || base.disk.is_low {
+        if base.disk.is_low {
             return;
         }
 
-        self.erases_journal = false;
-        self.next_erasure_at = now.monotonic.after_ms(ERASURE_INTERVAL_MS);
-        self.release_with(base, Spares::Erase);
-        self.request(now.monotonic.after_ms(self.removal_delay_ms()));
+        if let Some(through) = self.erasure.take_expired(now.monotonic) {
+            let log_index = through.min(self.durable);
+            base.outputs.push(Output::ReleaseJournal { log_index, keep_bytes: 0, spares: Spares::Keep });
+        }
+        if self.erasure.begin(now.monotonic, base.replica.last_log_index()) {
+            self.release_with(base, Spares::Erase);
+            self.request(now.monotonic.after_ms(self.removal_delay_ms()));
+        }
     }
 
     fn release_with(&self, base: &mut Base, spares: Spares) {
@@ -104,8 +108,6 @@ const DELETED_TOPICS_MAX: u32 = 1000;
 const REMOVAL_DELAY_MS: u64 = 10_000;
 /// A large state waits longer, so that these checkpoints write at most 1 MB/s.
 const REMOVAL_BYTES_PER_MS: u64 = 1000;
-/// New journal files must be zero-filled, which a steady stream of temporary topics must not cause all the time.
-const ERASURE_INTERVAL_MS: u64 = 600_000;
 /// The retry delay for a checkpoint that did not fit: space has to be freed first.
 const CHECKPOINT_RETRY_MS: u64 = 5000;
 /// Divides the checkpoint interval while space is low. By default that gives 64 MiB, which is one journal file.

@@ -4,6 +4,7 @@ pub(crate) mod apply_version;
 pub(crate) mod checkpoint;
 pub(crate) mod defaults;
 pub(crate) mod disk_space;
+mod erasure;
 pub(crate) mod eviction;
 pub(crate) mod look_ahead;
 pub(crate) mod retention;

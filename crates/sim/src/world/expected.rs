@@ -117,9 +117,18 @@ impl World {
     }
 
     /// Checks that a node sends under its own id, and keeps journal for lagging peers unless its disk is low.
+    /// Only the journal from before an erasure may go, ten minutes after that.
     pub(super) fn expect_fit_for_peers(&mut self, node: usize, output: &Output) {
         let is_fixed_cluster = self.has_peers() && self.settings.spare_nodes == 0;
+        let now = self.nodes[node].clock.now(self.now_us).monotonic;
+        let Some(process) = &mut self.nodes[node].process else { return };
+        let expired = process.erased.filter(|(at, _)| now.since_ms(*at) >= 600_000).map(|(_, through)| through);
+        if let Output::ReleaseJournal { spares: Spares::Erase, .. } = output {
+            process.erased = Some((now, process.node.last_log_index()));
+        }
+
         match output {
+            Output::ReleaseJournal { log_index, spares: Spares::Keep, .. } if Some(*log_index) <= expired => {}
             Output::SendPeer { message, .. } if message.from() >> 32 != node as u64 => {
                 self.fail(format!("node {} sent a message that names another sender", node + 1));
             }

@@ -390,6 +390,7 @@ impl World {
             checked_at: position.commit_index,
             was_ready: false,
             led: false,
+            erased: None,
             scrub: Scrub::new(Arc::new(self.nodes[node].disk.clone()), self.data_dir()),
         };
         self.nodes[node].process = Some(process);

@@ -141,6 +141,8 @@ pub(crate) struct Process {
     /// Whether the node was a leader that had committed in its own epoch, as of its last turn.
     pub(crate) led: bool,
     pub(crate) scrub: Scrub,
+    /// When it has last erased its journal after a deletion, and the last log index that its journal could then hold.
+    pub(crate) erased: Option<(MonotonicTime, u64)>,
 }
 
 /// A job for the journal writer, as in the server.

@@ -5,7 +5,7 @@ use std::path::Path;
 use mortarmq_node::{Query, QueryResponse, Request, Response};
 use mortarmq_shard::SettleKind;
 use mortarmq_storage::{Disk, MemoryDisk};
-use mortarmq_types::{Partition, Seq};
+use mortarmq_types::{Partition, Seq, TopicIncarnation};
 
 use crate::support::{CONNECTION, Rig, RigOptions, number_of, publish, settle, subscribe};
 
@@ -29,28 +29,60 @@ fn journal_files(rig: &Rig) -> Vec<String> {
     names.into_iter().filter(|name| name.ends_with(".journal")).collect()
 }
 
-#[test]
-fn deleted_topic_leaves_nothing_in_the_journal() {
-    let mut rig = rig();
+/// The journal files with the messages of the topic that `delete_topic` has deleted.
+fn holders(rig: &Rig) -> Vec<String> {
+    let journal = Path::new("data/journal");
+    let holds = |name: &String| rig.disk.contents(&journal.join(name)).unwrap().windows(8).any(|it| it == b"personal");
+    rig.disk.list(journal).unwrap().into_iter().filter(holds).collect()
+}
+
+/// Fills several journal files with a topic, and deletes it. Returns another topic, which has one message.
+fn delete_topic(rig: &mut Rig) -> TopicIncarnation {
     let [topic, other] = ["orders", "other"].map(|name| rig.declare(name, 1).expect("no crash"));
     rig.request(CONNECTION, vec![publish(other, 0, 1..2, b"")]).expect("no crash");
     for _ in 0..200 {
         rig.request(CONNECTION, vec![publish(topic, 0, 1..2, b"personal")]).expect("no crash");
     }
-    let holders = |rig: &Rig| {
-        let journal = Path::new("data/journal");
-        let holds =
-            |name: &String| rig.disk.contents(&journal.join(name)).unwrap().windows(8).any(|it| it == b"personal");
-        rig.disk.list(journal).unwrap().into_iter().filter(holds).collect::<Vec<_>>()
-    };
-    assert!(holders(&rig).iter().any(|name| name.starts_with("spare")), "{:?}", holders(&rig));
+    assert!(holders(rig).iter().any(|name| name.starts_with("spare")), "{:?}", holders(rig));
 
     rig.request(CONNECTION, vec![Request::Delete { name: "orders".to_owned() }]).expect("no crash");
     rig.advance(12_000).expect("no crash");
+    other
+}
+
+fn restart(rig: &Rig, options: RigOptions) -> Rig {
+    Rig::start(&rig.disk.after_power_loss(7), RigOptions { now: rig.now, ..options }).expect("it recovers")
+}
+
+#[test]
+fn deleted_topic_leaves_nothing_in_the_journal() {
+    let mut rig = rig();
+    let other = delete_topic(&mut rig);
     assert_eq!(holders(&rig), [""; 0]);
 
-    let rig = Rig::start(&rig.disk.after_power_loss(7), RigOptions { now: rig.now, ..options() }).expect("it recovers");
+    let rig = restart(&rig, options());
     assert_eq!(rig.node.shard().state().topics[&other].partitions[0].last_seq, Seq::FIRST);
+}
+
+#[test]
+fn journal_with_a_deleted_topic_is_kept_for_peers_only_for_a_while() {
+    let keeping = || RigOptions { journal_keep_bytes: 1 << 19, ..options() };
+    for (restarts, erased_after_ms) in [(false, 600_000), (true, 1_210_000)] {
+        let mut rig = Rig::start(&MemoryDisk::new(), keeping()).expect("a fresh disk");
+        rig.connect(CONNECTION);
+        let other = delete_topic(&mut rig);
+        if restarts {
+            rig = restart(&rig, keeping());
+        }
+
+        rig.advance(500_000).expect("no crash");
+        assert_ne!(holders(&rig), [""; 0]);
+        rig.advance(erased_after_ms - 500_000).expect("no crash");
+        assert_eq!(holders(&rig), [""; 0], "restarts: {restarts}");
+
+        let rig = restart(&rig, keeping());
+        assert_eq!(rig.node.shard().state().topics[&other].partitions[0].last_seq, Seq::FIRST);
+    }
 }
 
 #[test]
