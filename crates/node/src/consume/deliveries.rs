@@ -55,8 +55,7 @@ impl Consumers {
                 seq: lease.seq,
                 delivery_id: lease.delivery_id,
             };
-            let unsent: Vec<Unsent> = deliver.leases.iter().map(unsent).collect();
-            return engine.release_unsent(deliver.group, &unsent);
+            return self.release_unsent(engine, deliver.group, deliver.leases.iter().map(unsent).collect());
         }
         let pull = pull.map(|(id, _)| id);
         if let Some(id) = pull {
@@ -144,10 +143,10 @@ impl Consumers {
     pub(crate) fn evict(&mut self, engine: &mut Engine, address: Address) {
         let Some(refused) = engine.connections.evict(address) else { return };
         for (group, unsent) in refused {
-            engine.release_unsent(group, &unsent);
+            self.release_unsent(engine, group, unsent);
         }
         for batch in self.sends.drop_connection(address) {
-            engine.release_unsent(batch.group, &batch.unsent());
+            self.release_unsent(engine, batch.group, batch.unsent());
         }
     }
 
@@ -318,7 +317,7 @@ impl Consumers {
             engine.hold(group, held);
         }
         for (group, unsent) in released {
-            engine.release_unsent(group, &unsent);
+            self.release_unsent(engine, group, unsent);
         }
         for (id, count) in pulled {
             self.pull_sent(engine, id, count);

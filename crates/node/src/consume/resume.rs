@@ -8,11 +8,11 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use mortarmq_calls::refusal::failure;
-use mortarmq_calls::{Failure, Resume, Subscribe};
+use mortarmq_calls::{Failure, Resume, Subscribe, Unsent};
 use mortarmq_delivery::Leased;
 use mortarmq_shard::command::{ResumeMember, STEPS_MAX, SettleItem, SettleKind};
 use mortarmq_shard::{Command, Group, NoticeKind, Outcome, Refusal};
-use mortarmq_types::{CommitIndex, DeliveryId, MemberId, Partition, mutant};
+use mortarmq_types::{CommitIndex, DeliveryId, GroupId, MemberId, Partition, mutant};
 
 use crate::api::address::{Destination, ReplySlot};
 use crate::api::config::Now;
@@ -37,11 +37,8 @@ impl Consumers {
         let (topic, group, member) = (subscribe.topic, subscribe.group, resume.member);
         let secret_hash = secret_hash(resume.secret);
         if let Some(group_id) = engine.base.state().group_of_member(topic, &group, member, secret_hash) {
-            let sessions = &mut self.dispatch_mut().sessions;
-            sessions.renew((group_id, member), now.monotonic);
-            if let Some(session) = sessions.get_mut((group_id, member)) {
-                session.is_being_resumed = true;
-            }
+            self.dispatch_mut().sessions.renew((group_id, member), now.monotonic);
+            self.mark_resumed((group_id, member), true);
         }
         let session = NewSession {
             subscription: subscribe.subscription,
@@ -55,14 +52,50 @@ impl Consumers {
         engine.writes.add_command(&command, WaiterKind::Join { to, session });
     }
 
-    /// Refuses a release from a subscription that a proposed resume is about to end. It would follow the resume in the log, and so
-    /// take away a lease that the new connection has just been sent.
+    /// Proposes a pipeline's resume. It does not renew the session, because the client may be long gone.
+    pub(crate) fn add_auto_resume(&mut self, engine: &mut Engine, to: ReplySlot, resume: Box<Resume>) {
+        let Resume { topic, member, subscribed_at, .. } = *resume;
+        let (group, secret_hash) = (resume.group.clone(), secret_hash(resume.secret));
+        let state = engine.base.state();
+        if let Some(group_id) = state.group_of_member(topic, &group, member, secret_hash)
+            && state.groups[&group_id].members[&member].subscribed_at == subscribed_at
+        {
+            self.mark_resumed((group_id, member), true);
+        }
+
+        let command = ResumeMember { topic, group, member, secret_hash, subscribed_at: Some(subscribed_at) };
+        engine.writes.add_command(&Command::ResumeMember(command), WaiterKind::Resume { to, resume });
+    }
+
+    fn mark_resumed(&mut self, key: SessionKey, is_proposed: bool) {
+        if let Some(session) = self.dispatch_mut().sessions.get_mut(key) {
+            session.is_being_resumed = is_proposed;
+        }
+    }
+
+    /// Whether a proposed resume is about to end a member's subscription. A release from that would follow the resume in the log, and
+    /// so take away a lease that the new connection has just been sent.
+    fn is_being_resumed(&self, key: SessionKey) -> bool {
+        let session = self.dispatch.as_ref().and_then(|dispatch| dispatch.sessions.get(key));
+        session.is_some_and(|session| session.is_being_resumed)
+    }
+
+    /// Refuses a client's releases while its member is being resumed.
     pub(crate) fn check_releases(&self, key: SessionKey, items: &[SettleItem]) -> Result<(), Failure> {
-        let is_replaced = || self.dispatch().sessions.get(key).is_some_and(|session| session.is_being_resumed);
-        if items.iter().any(|item| item.kind == SettleKind::Release) && is_replaced() {
+        if items.iter().any(|item| item.kind == SettleKind::Release) && self.is_being_resumed(key) {
             return Err(failure(&Refusal::UnknownMember));
         }
         Ok(())
+    }
+
+    /// Releases leases that could not be sent, except those that a proposed resume will send.
+    pub(crate) fn release_unsent(&self, engine: &mut Engine, id: GroupId, mut unsent: Vec<Unsent>) {
+        let holder = |unsent: &Unsent| {
+            let partition = engine.base.state().groups.get(&id)?.partitions.get(unsent.partition.index())?;
+            Some(partition.granted(&partition.lease_of(unsent.seq)?.lease()?).member)
+        };
+        unsent.retain(|unsent| !holder(unsent).is_some_and(|member| self.is_being_resumed((id, member))));
+        engine.add_broker_settles(id, unsent.into_iter().map(|lease| (lease, SettleKind::Release)));
     }
 
     /// Attaches a session to the stream whose resume was applied, and queues everything that the client has missed.
@@ -82,6 +115,7 @@ impl Consumers {
         let Outcome::Joined { group: group_id, member } = *outcome else { return Err(gone()) };
         let key = (group_id, member);
         let destination = (to.address, resume.subscription);
+        self.mark_resumed(key, false);
 
         // The same batch may have ended the member.
         let group = engine.base.state().groups.get(&group_id).filter(|group| group.members.contains_key(&member));
@@ -98,7 +132,6 @@ impl Consumers {
         self.end_subscription(engine, key);
         let session = self.dispatch_mut().sessions.get_mut(key).ok_or_else(gone)?;
         session.connection = Some(destination);
-        session.is_being_resumed = false;
         session.client.clone_from(&resume.client);
         session.credit_epoch = resume.credit_epoch;
         session.set_messages(u32::from(resume.credit_messages), resume.credit_messages == u16::MAX);
@@ -193,18 +226,6 @@ impl Consumers {
             self.queue(engine, destination, topic, (id, partition), batch, None);
         }
     }
-}
-
-/// Proposes a pipeline's resume. It does not renew the session, because the client may be long gone.
-pub(crate) fn add_auto_resume(engine: &mut Engine, to: ReplySlot, resume: Box<Resume>) {
-    let command = Command::ResumeMember(ResumeMember {
-        topic: resume.topic,
-        group: resume.group.clone(),
-        member: resume.member,
-        secret_hash: secret_hash(resume.secret),
-        subscribed_at: Some(resume.subscribed_at),
-    });
-    engine.writes.add_command(&command, WaiterKind::Resume { to, resume });
 }
 
 /// Groups consecutive leases of one partition.

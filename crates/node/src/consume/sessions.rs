@@ -59,7 +59,7 @@ pub(crate) struct Session {
     deadline: MonotonicTime,
     /// Whether it has expired, and its end is proposed.
     pub(super) ending: bool,
-    /// Whether its client has asked to resume it. Applying that request replaces it.
+    /// Whether a resume is proposed. Applying that ends its subscription.
     pub(super) is_being_resumed: bool,
 }
 

@@ -6,7 +6,7 @@ use mortarmq_shard::ledger::longest_start;
 use mortarmq_shard::{Command, SettleCode, SettleItem, SettleKind};
 use mortarmq_types::{GroupId, Mutant, Seq};
 
-use crate::api::address::{Address, Destination, ReplySlot};
+use crate::api::address::{Address, ReplySlot};
 use crate::api::reply::Response;
 use crate::engine::Engine;
 use crate::read::unreadable::HeldBack;
@@ -89,10 +89,6 @@ impl Engine {
         self.add_broker_settles(group, settles);
     }
 
-    pub(crate) fn release_unsent(&mut self, group: GroupId, unsent: &[Unsent]) {
-        self.add_broker_settles(group, unsent.iter().map(|lease| (*lease, SettleKind::Release)));
-    }
-
     /// Adds settles that the broker itself issues for deliveries of a group.
     pub(crate) fn add_broker_settles(&mut self, group: GroupId, settles: impl Iterator<Item = (Unsent, SettleKind)>) {
         let item = |(lease, kind): (Unsent, SettleKind)| SettleItem {
@@ -110,13 +106,6 @@ impl Engine {
         while settles.peek().is_some() {
             let items = settles.by_ref().take(ITEMS_MAX).collect();
             self.writes.add_command(&Command::Settle(Settle { group, items }), WaiterKind::Nobody);
-        }
-    }
-
-    /// Releases leases that could not be sent to a subscription, unless it has ended.
-    pub(crate) fn release(&mut self, (address, subscription): Destination, unsent: &[Unsent]) {
-        if let Some((group, _)) = self.connections.member(address, subscription) {
-            self.release_unsent(group, unsent);
         }
     }
 }

@@ -13,7 +13,6 @@ use crate::api::reply::Response;
 use crate::calls::serve::{LEASE_TOO_LONG, extends_too_long};
 use crate::consume::notices::confirm_notice;
 use crate::consume::requests::PullLimits;
-use crate::consume::resume::add_auto_resume;
 use crate::engine::settles::delivery_count;
 use crate::node::Node;
 use crate::read::read_index::PendingQuery;
@@ -120,7 +119,7 @@ impl Node {
             Request::Metadata { names } => engine.reads.await_read_index(PendingQuery::Metadata { to, names }),
             Request::Subscribe(subscribe) => consumers.add_subscribe(engine, now, to, subscribe),
             Request::Member(request) => self.add_member_request(to, request)?,
-            Request::Resume(resume) => add_auto_resume(engine, to, resume),
+            Request::Resume(resume) => consumers.add_auto_resume(engine, to, resume),
             Request::Settle { subscription, items } => {
                 let key = member(subscription)?;
                 consumers.check_releases(key, &items)?;

@@ -66,7 +66,9 @@ impl Node {
                 }
             }
             StreamInput::Unsent { subscription, unsent } | StreamInput::Refused { subscription, unsent } => {
-                engine.release((address, subscription), &unsent);
+                if let Some((group, _)) = engine.connections.member(address, subscription) {
+                    consumers.release_unsent(engine, group, unsent);
+                }
             }
             StreamInput::NoMoreRequests => consumers.end_waits(address, now),
             StreamInput::Evicted => consumers.evict(engine, address),

@@ -2,7 +2,9 @@
 //! resent unchanged, and no other client can take it over (P5, P7, wire rule 6). Method: break connections at every stage of a
 //! delivery, and send valid, late, invalid and duplicate resumes.
 
-use mortarmq_node::{Delivery, Failure, Output, Query, QueryResponse, Request, Response, Subscribe};
+use mortarmq_node::{
+    Delivery, Failure, Output, Query, QueryResponse, Request, Response, StreamInput, Subscribe, Unsent,
+};
 use mortarmq_shard::{SettleCode, SettleKind, StartPolicy};
 use mortarmq_storage::MemoryDisk;
 use mortarmq_types::{Cause, ConnectionId, DeliveryId, MemberId, TopicIncarnation};
@@ -111,9 +113,14 @@ fn p7_old_connection_cannot_release_what_a_resume_resends() {
     let (mut rig, topic, first) = rig();
     rig.connect(SECOND);
     rig.node.handle_requests(rig.now, SECOND, vec![resume(topic, 1, MEMBER, &[])]);
+    // A pipeline follows a refused release with one that needs no reply.
+    let Delivery { partition, seq, delivery_id, .. } = first[1];
+    let unsent = vec![Unsent { partition, seq, delivery_id }];
+    rig.node.handle_stream(rig.now, CONNECTION, StreamInput::Unsent { subscription: 1, unsent });
     refused(&mut rig, CONNECTION, settle(1, &first[0], SettleKind::Release));
 
     assert_eq!(ids(&rig.take_deliveries()), ids(&first));
+    assert!(acked(&mut rig, SECOND, &first[1]));
     let replies = rig.request(SECOND, vec![settle(1, &first[0], SettleKind::Release)]).expect("no crash");
     assert!(replies.iter().all(|reply| reply.result.is_ok()), "{replies:?}");
 }
