@@ -167,6 +167,11 @@ pub(crate) fn headers(record: &[u8]) -> impl Iterator<Item = Header<'_>> {
     (0..count).map_while(move |_| Some((split_prefixed(&mut rest, 1)?, split_prefixed(&mut rest, 2)?)))
 }
 
+/// The key of an encoded record. It is empty if the record is malformed.
+pub(crate) fn key(record: &[u8]) -> &[u8] {
+    record.get(HEADER_BYTES..).and_then(|mut body| split_prefixed(&mut body, 2)).unwrap_or_default()
+}
+
 /// The value of an encoded record, which ends its body.
 pub(crate) fn value(record: &[u8], value_bytes: u32) -> &[u8] {
     let end = record.len().saturating_sub(CHECKSUM_BYTES);

@@ -194,6 +194,7 @@ impl StateSnapshot {
             topic::uniqueness::put(out, self);
             topic::declarations::put(out, self);
             topic::parents::put(out, self);
+            topic::key_digests::put(out, self);
             families::put_ties(out, &self.ties);
             families::put_reserved(out, &self.dead_letter_ids);
             section::put(out, Section::Lineage, |out| lineage::put(out, &self.catalog.lineage));
@@ -271,6 +272,7 @@ fn take_state(reader: &mut Reader, tables: &mut Tables, unchanged: &mut Unchange
         topic::uniqueness::take(reader, &mut state)?;
         topic::declarations::take(reader, &mut state)?;
         topic::parents::take(reader, &mut state)?;
+        topic::key_digests::take(reader, &mut state)?;
         families::take_ties(reader, &mut state)?;
         families::take_reserved(reader, &mut state)?;
         lineage::take(reader, &mut state)?;

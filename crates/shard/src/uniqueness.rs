@@ -92,9 +92,14 @@ impl Topic {
         }
     }
 
+    /// Whether it has ever stored a unique message.
+    pub(crate) fn has_unique(&self) -> bool {
+        self.uniqueness == Uniqueness::Unique
+    }
+
     /// Whether the topic has unique messages, but no group yet in which they could supersede each other.
     pub(crate) fn awaits_superseding(&self) -> bool {
-        self.uniqueness == Uniqueness::Unique && self.groups.is_empty() && !self.has_read_group
+        self.has_unique() && self.groups.is_empty() && !self.has_read_group
     }
 }
 

@@ -154,6 +154,7 @@ pub(crate) fn empty_partition(apply_version: u32) -> PartitionState {
         schedule,
         pins: Default::default(),
         kept: Kept::default(),
+        key_digests: None,
         uniqueness: Default::default(),
     }
 }

@@ -45,6 +45,7 @@
 //! An idempotency key is: hash (16), partition (2), sequence (8), commit index (8), index within the command (2), first use (8).
 
 pub mod declarations;
+pub mod key_digests;
 pub mod lifetimes;
 pub mod parents;
 pub mod uniqueness;
@@ -294,6 +295,7 @@ pub(super) fn take_partition(
         schedule,
         pins: Default::default(),
         kept,
+        key_digests: None,
         uniqueness: Default::default(),
     })
 }

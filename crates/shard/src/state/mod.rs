@@ -54,6 +54,7 @@ use crate::family::Move;
 use crate::family::ties::Ties;
 use crate::forwarding::Forwarding;
 use crate::idempotency::Keys;
+use crate::key_digests::KeyDigests;
 use crate::move_task::MoveTasks;
 use crate::names::{dead_letter_name, lower_case_name, name_key, source_name};
 use crate::nodes::NodeTable;
@@ -253,6 +254,8 @@ pub struct PartitionState {
     /// The retention state.
     pub kept: Kept,
     pub(crate) uniqueness: UniquenessRuns,
+    /// `None` until it gets a unique message whose key is not derived.
+    pub(crate) key_digests: Option<KeyDigests>,
 }
 
 impl State {

@@ -7,7 +7,7 @@ use bytes::BufMut;
 use mortarmq_delivery::{DropReason, JobState};
 use mortarmq_shard::command::{CreateTopic, Deliver, LookAhead, Settle};
 use mortarmq_shard::ledger::{LedgerKind, SUCCESSOR_PREFIX};
-use mortarmq_shard::record::NewRecord;
+use mortarmq_shard::record::{NewRecord, key_hash};
 use mortarmq_shard::settings::Preset;
 use mortarmq_shard::uniqueness::{DISTINCT_HEADER, UNIQUE_HEADER};
 use mortarmq_shard::{
@@ -54,8 +54,49 @@ const DAY_MS: u64 = 86_400_000;
 #[ignore = "slow"]
 fn p4_only_unique_jobs_are_superseded() {
     for seed in 0..200 {
-        assert_eq!(Task::play(seed, 5), BTreeSet::new(), "seed {seed}");
+        for apply_version in [5, 6] {
+            assert_eq!(Task::play(seed, apply_version), BTreeSet::new(), "seed {seed} at {apply_version}");
+        }
     }
+}
+
+#[test]
+fn p4_job_supersedes_none_of_another_key_with_its_hash() {
+    let [key, colliding] = [
+        "n6mj3zucrnx8y9tp126x5xbybatxbcxmqx79q7bbb22cv1kkfvcpy2hv13pajo5iovcysuo8cx21bzb1vzhm4xu769",
+        "n6mj3g4nh31bp0echyu2cw81satxbc0ulei9q7bbb22cvflcxbcpy2hv13pa82mkhv16ha55oihw89nbxzrsbxu769",
+    ];
+    assert_eq!(key_hash(key.as_bytes()), key_hash(colliding.as_bytes()));
+
+    for (apply_version, delay_ms, kept) in [(5, 0, 1), (6, 0, 2), (6, DAY_MS, 2)] {
+        let mut task = Task::new(0, apply_version);
+        task.history.run(&create_group("default"));
+        for key in [key, key, colliding] {
+            task.history.apply(publish(key.as_bytes(), true, Times { delay_ms, ttl_ms: 0 }));
+            task.look_ahead();
+            task.history.shard = restart(&task.history.shard).unwrap();
+        }
+
+        let waits = |seq: &u64| !task.state(Seq::new(*seq)).has_ended();
+        assert_eq!((1..=3).filter(waits).collect::<Vec<_>>(), [2, 3][2 - kept..], "version {apply_version}");
+        assert_movable(&task.history.shard);
+    }
+}
+
+#[test]
+fn digests_of_settled_keys_are_dropped() {
+    let mut task = Task::new(0, 6);
+    task.history.run(&create_group("default"));
+    let mut sizes = Vec::new();
+    for number in 0..400 {
+        task.history.apply(publish(format!("key {number}").as_bytes(), true, Times { delay_ms: 0, ttl_ms: 0 }));
+        task.take();
+        let (partition, first_seq, first_delivery) = task.history.leases.pop().unwrap();
+        let items = vec![SettleItem { partition, first_seq, first_delivery, count: 1, kind: SettleKind::Ack }];
+        task.run(&Command::Settle(Settle { group: QUEUE, items }));
+        sizes.push(task.history.topic().partitions[0].key_digest_count());
+    }
+    assert_eq!(sizes.iter().max(), Some(&1));
 }
 
 #[test]
@@ -93,8 +134,8 @@ impl Task {
 
         for _ in 0..100 {
             task.step();
-            let range = Some(task.history.range(Partition::ZERO));
-            task.run(&Command::LookAhead(LookAhead { group: QUEUE, partition: Partition::ZERO, range }));
+            let applied = task.look_ahead();
+            task.check_drops(&applied);
             task.check_keys();
         }
         assert_movable(&task.history.shard);
@@ -110,6 +151,11 @@ impl Task {
         history.run(&Command::SetDefaults(Box::new(Defaults { apply_version, ..Defaults::BUILD })));
         history.run(&Command::CreateTopic(CreateTopic { name: "jobs".to_owned(), settings }));
         Self { history, is_unique: false, jobs: BTreeMap::new(), redriven: BTreeSet::new(), broken: BTreeSet::new() }
+    }
+
+    fn look_ahead(&mut self) -> Applied {
+        let range = Some(self.history.range(Partition::ZERO));
+        self.history.run(&Command::LookAhead(LookAhead { group: QUEUE, partition: Partition::ZERO, range }))
     }
 
     fn step(&mut self) {
@@ -237,28 +283,22 @@ impl Task {
 impl Job {
     /// A batch that enqueues the job.
     pub(super) fn publish(self, times: Times) -> BatchBuilder {
-        let record = NewRecord {
-            producer_id: ProducerId::ZERO,
-            producer_seq: ProducerSeq::ZERO,
-            key: &[self.key],
-            has_headers: true,
-            body: &self.body(),
-        };
-
-        let mut run = PublishRunBuilder::default();
-        run.add_timed(TOPIC, Partition::ZERO, RecordSizes::of_value(10), &record, times);
-        let mut batch = BatchBuilder::default();
-        batch.add_run(&run.take().unwrap());
-        batch
+        publish(&[self.key], self.is_unique, times)
     }
+}
 
-    /// The key, one header and an empty value, as on the wire.
-    fn body(self) -> Vec<u8> {
-        let name = if self.is_unique { UNIQUE_HEADER } else { DISTINCT_HEADER };
-        let mut body = vec![0, 1, self.key, 0, 1, name.len() as u8];
-        body.put_slice(name.as_bytes());
-        body.put_slice(b"\0\x04jobs");
-        body.put_u32(0);
-        body
-    }
+fn publish(key: &[u8], is_unique: bool, times: Times) -> BatchBuilder {
+    // The key, one header and an empty value, as on the wire.
+    let name = if is_unique { UNIQUE_HEADER } else { DISTINCT_HEADER };
+    let mut body = [&[0, key.len() as u8], key, &[0, 1, name.len() as u8], name.as_bytes()].concat();
+    body.put_slice(b"\0\x04jobs");
+    body.put_u32(0);
+    let (producer_id, producer_seq) = (ProducerId::ZERO, ProducerSeq::ZERO);
+    let record = NewRecord { producer_id, producer_seq, key, has_headers: true, body: &body };
+
+    let mut run = PublishRunBuilder::default();
+    run.add_timed(TOPIC, Partition::ZERO, RecordSizes::of_value(10), &record, times);
+    let mut batch = BatchBuilder::default();
+    batch.add_run(&run.take().unwrap());
+    batch
 }
