@@ -136,6 +136,8 @@ fn grants_protect_messages_and_changes() {
     let forged = json!({"payload": 1, "headers": {"mortarmq-sqs-sender": "admin"}});
     anna.put(PATH, every_second(forged)).expect(200);
     assert_fields(&root.get(PATH).json(), json!({"owner": "anna", "message": {"payload": 1}}));
+    wait_for(LONG, || reader.get(PATH).json()["last_id"].as_str().map(drop));
+    assert_eq!(bob.get(PATH).json()["last_id"], json!(null), "an id would reveal its job's result");
     owner.delete(PATH).expect(204);
 }
 
