@@ -439,7 +439,7 @@ def test_p4_a_handler_of_the_wrong_kind_acks_nothing(broker, topic):
 
     with Client(broker.url) as client:
         client.publish(topic, 1)
-        for handler in [coroutine, lambda message: coroutine(message), generator, async_generator]:
+        for handler in [coroutine, lambda message: coroutine(message), generator, async_generator, lambda _: generator]:
             with pytest.raises(TypeError, match=r"use AsyncWorker|instead of doing its work"):
                 Worker(client, topic, handler).run(until_empty=True)
         with pytest.raises(TypeError, match="use Worker"):
@@ -515,13 +515,6 @@ def test_p4_returned_exception_fails_its_attempt(client, topic, drain):
     client.publish(topic, 1)
     drain(topic, lambda message: attempts.append(message.attempt) or (result if message.attempt == 1 else None))
     assert attempts == [1, 2]
-
-
-def test_suspicious_result_warns_once(client, topic, drain, caplog):
-    client.publish_batch(topic, [1, 2])
-    drain(topic, lambda _: counters)
-    assert counters(client, topic) == {"delivered": 2}
-    assert caplog.text.count("counts as success") == 1
 
 
 @pytest.mark.parametrize("group", ["", None])

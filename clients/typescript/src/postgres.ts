@@ -11,7 +11,7 @@ import { inspect, types } from "node:util";
 import type { Pool, PoolClient } from "pg";
 
 import { checkNames, checkNoOptions, isObject, parseExactly, warn } from "./checks.js";
-import { findMistake, markOutage, SetupError, suspiciousResultCheck } from "./consumer/handler.js";
+import { findMistake, markOutage, SetupError } from "./consumer/handler.js";
 import { Reject } from "./errors.js";
 import { checkNotPostponed, Publish, type Delivery } from "./message.js";
 import { encodeRow, insert, type Connection, type OutboxOptions } from "./outbox.js";
@@ -86,7 +86,6 @@ export function idempotent<Input = Delivery, Result = unknown, Job extends Runni
   // Without a listener, an idle connection that breaks would end the process. The pool replaces it.
   if (pool instanceof EventEmitter && pool.listenerCount("error") === 0) pool.on("error", ignore);
 
-  const warnIfSuspicious = suspiciousResultCheck(warn);
   /** The statements that have prepared the table. */
   const prepared = new Set<string>();
   let isFunctionOfTask = false;
@@ -114,7 +113,6 @@ export function idempotent<Input = Delivery, Result = unknown, Job extends Runni
       else if (digest) result = await replay(db, record, digest);
       checkNotPostponed(input as Delivery);
       checkResult(result, { hasFollowUps: countFollowUps() > followUps });
-      warnIfSuspicious(result);
 
       // A function that was told to stop may have returned with only a part of its work done.
       call.signal.throwIfAborted();

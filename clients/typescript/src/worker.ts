@@ -4,9 +4,9 @@ import { inspect } from "node:util";
 
 import { checkNames, isError, isIntegerIn, withoutNull } from "./checks.js";
 import { nodesOf, type Client } from "./client/index.js";
-import { failureSettlement, isVerdict, suspiciousResultCheck, truncate } from "./consumer/handler.js";
+import { failureSettlement, isVerdict, truncate } from "./consumer/handler.js";
 import type { Consumer, Options } from "./consumer/index.js";
-import { ACK, LEASE_MIN_MS, type Settlement } from "./consumer/leases.js";
+import { LEASE_MIN_MS, type Settlement } from "./consumer/leases.js";
 import { Runner, type Work } from "./consumer/runner.js";
 import { Postpone } from "./errors.js";
 import type { Delivery } from "./message.js";
@@ -79,16 +79,9 @@ export class Worker {
     this.#client = client;
     this.#options = { topic, group, concurrency, prefetch, leaseMs, graceMs, handlerTimeoutMs, logger };
 
-    const warnIfSuspicious = suspiciousResultCheck((text) => {
-      logger.warn(`mortarmq ${topic}/${group}: ${text}`);
-    });
     this.#work = {
       handler,
       duplicates,
-      settleResult(result) {
-        warnIfSuspicious(result);
-        return ACK;
-      },
       settleError: (message, error) => this.#settleError(message, error),
     };
   }

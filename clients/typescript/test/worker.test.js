@@ -396,11 +396,11 @@ test("a stop before the start ends only the next run", async () => {
   assert.deepEqual(await counters(topic), { delivered: 1 });
 });
 
-test("P4: a generator handler acks nothing", async (t) => {
+test("P4: a handler that returns a generator or a function acks nothing", async (t) => {
   const topic = await newTopic();
   await client.publish(topic, 1);
   for (const generator of [function* () {}, async function* () {}]) {
-    for (const handler of [generator, async () => generator()]) {
+    for (const handler of [generator, async () => generator(), () => generator]) {
       await assert.rejects(drain(t, topic, handler), { name: "TypeError", message: /instead of doing its work/ });
     }
   }
@@ -446,14 +446,12 @@ test("a handler with a callback is refused", (t) => {
   assert.throws(() => start(t, "topic", (_message, done) => done()), /no callback/);
 });
 
-test("a suspicious result or an empty group warns once", async (t) => {
-  for (const [result, group] of [[() => {}], [undefined, ""]]) {
-    const topic = await newTopic();
-    await client.publishBatch(topic, batchOf(2));
+test("an empty group warns once", async (t) => {
+  const topic = await newTopic();
+  await client.publishBatch(topic, batchOf(2));
 
-    const { log, done } = start(t, topic, () => result, { group, untilEmpty: true });
-    await done;
-    assert.deepEqual(await counters(topic), { delivered: 2 });
-    assert.equal(log.filter((line) => /counts as success|group is empty/.test(line)).length, 1);
-  }
+  const { log, done } = start(t, topic, () => undefined, { group: "", untilEmpty: true });
+  await done;
+  assert.deepEqual(await counters(topic), { delivered: 2 });
+  assert.equal(log.filter((line) => /group is empty/.test(line)).length, 1);
 });

@@ -20,7 +20,6 @@ from ._consumer.handler import (
     check_callable,
     find_mistake,
     is_outage,
-    warn_if_suspicious,
 )
 from ._consumer.leases import ACK, RELEASE, Lease, Settlement
 from ._consumer.runtime import Tasks, Threads, complete, is_current
@@ -233,7 +232,6 @@ class Worker(_BaseWorker[Client, object]):
             return self._stop_and_release(TypeError(f"the handler returned {result!r} instead of doing its work"))
         if mistake := find_mistake(result):
             return self._settle_mistake(mistake)
-        warn_if_suspicious(message, result)
 
         if self._is_duplicated(message):
             with HandlerCall(lease):
@@ -313,7 +311,6 @@ class AsyncWorker(_BaseWorker[AsyncClient, Awaitable[object]]):
 
         if mistake := find_mistake(result):
             return self._settle_mistake(mistake)
-        warn_if_suspicious(message, result)
 
         if self._is_duplicated(message):
             with HandlerCall(lease):

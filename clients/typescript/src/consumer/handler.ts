@@ -39,6 +39,7 @@ export function findMistake(result: unknown): TypeError | undefined {
   }
   if (typeof result === "function" && (result === Error || isError(result.prototype)))
     return new TypeError("the handler returned an error class instead of throwing an instance");
+  if (typeof result === "function") return new TypeError("the handler returned a function instead of doing its work");
   if (types.isGeneratorObject(result))
     return new TypeError("the handler returned a generator instead of doing its work");
 
@@ -47,17 +48,6 @@ export function findMistake(result: unknown): TypeError | undefined {
     if (types.isPromise(item)) return new TypeError("the handler returned promises; return Promise.all(promises)");
   }
   return undefined;
-}
-
-/** Returns a check that warns once of a result that is probably a mistake, but that a correct handler can return too. */
-export function suspiciousResultCheck(warn: (text: string) => void): (result: unknown) => void {
-  let hasWarned = false;
-  return (result) => {
-    if (typeof result !== "function" || hasWarned) return;
-
-    hasWarned = true;
-    warn("the handler returned a function, which counts as success");
-  };
 }
 
 /** Makes the worker release the message. The error keeps its type, for callers that catch it. */

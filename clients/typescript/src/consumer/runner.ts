@@ -9,15 +9,13 @@ import type { Nodes } from "../nodes.js";
 import { Timeout } from "../timeout.js";
 import { findMistake, isOutage, SetupError } from "./handler.js";
 import { CANCELLATION_MS, Consumer, type Options } from "./index.js";
-import { RELEASE, type Lease, type Settlement } from "./leases.js";
+import { ACK, RELEASE, type Lease, type Settlement } from "./leases.js";
 
 /** A handler, and what its outcomes mean. */
 export interface Work {
   handler: (message: Delivery) => unknown;
   /** The share of messages that the handler is given twice. */
   duplicates: number;
-  /** Not called for a `Publish`. */
-  settleResult(result: unknown): Settlement;
   settleError(message: Delivery, error: unknown): Settlement;
 }
 
@@ -106,7 +104,7 @@ export class Runner {
       result = await this.#call(lease);
       checkNotPostponed(lease.message);
     }
-    return result instanceof Publish ? this.consumer.commit(lease, result) : this.#work.settleResult(result);
+    return result instanceof Publish ? this.consumer.commit(lease, result) : ACK;
   }
 
   #call(lease: Lease): unknown {

@@ -12,11 +12,11 @@ from types import AsyncGeneratorType, CoroutineType, FunctionType, GeneratorType
 from .._fork import ExitInChild
 from .._signatures import signature_of
 from ..errors import Postpone, Reject, Retry
-from ..message import Delivery, Outgoing, Publish, log
+from ..message import Delivery, Outgoing, Publish
 from .leases import Lease
 
 _FUNCTIONS = (FunctionType, MethodType, functools.partial)
-_UNFINISHED = (CoroutineType, GeneratorType, AsyncGeneratorType, map)
+_UNFINISHED = (CoroutineType, GeneratorType, AsyncGeneratorType, map, *_FUNCTIONS)
 _FUTURES = (asyncio.Future, concurrent.futures.Future)
 OUTAGE_PAUSE = 1.0
 """A released message returns at once, so the worker holds it this long while the database is unavailable."""
@@ -122,18 +122,7 @@ def find_mistake(result: object) -> TypeError | None:
     return None
 
 
-def warn_if_suspicious(message: Delivery, result: object) -> None:
-    """Reports a result that is probably a mistake, but that a correct handler can return too."""
-    if isinstance(result, _FUNCTIONS):
-        _warn_once(message.topic, message.group)
-
-
 def _items(result: object) -> Iterable[object]:
     if isinstance(result, dict | frozendict):
         return [*result, *result.values()]
     return result if isinstance(result, list | tuple | set) else [result]
-
-
-@functools.lru_cache(1024)
-def _warn_once(topic: str, group: str) -> None:
-    log.warning("%s/%s: the handler returned a function, which counts as success", topic, group)

@@ -3,7 +3,7 @@
 import inspect
 from uuid import UUID
 
-from .._consumer.handler import check_not_postponed, find_mistake, warn_if_suspicious
+from .._consumer.handler import check_not_postponed, find_mistake
 from ..message import Delivery, Publish
 
 
@@ -25,4 +25,3 @@ def check_finished(message: Delivery, result: object) -> None:
         if inspect.iscoroutine(result):
             result.close()
         raise mistake
-    warn_if_suspicious(message, result)
