@@ -356,7 +356,7 @@ def test_a_step_may_change_what_no_resume_lacks(steps):
 
 def test_a_resume_that_would_lack_what_a_step_has_done_to_an_argument_is_refused(steps):
     steps.serve()
-    changes = ("rows", "nested", "agent", "pages", "seen")
+    changes = ("rows", "nested", "agent", "field", "pages", "seen")
     jobs = steps.enqueue_all([[op("hand", change=it, script=[sleep("nap", 300)])] for it in changes])
     for job in jobs:
         check_refused(steps, job, "write", "this resume", "outside")

@@ -236,6 +236,7 @@ class Interpreter {
     if (change === "rows") await this.step.run("write", () => enter(rows));
     if (change === "nested") await this.step.run("write", () => enter(nested.rows));
     if (change === "agent") await this.step.run("write", () => agent.add());
+    if (change === "field") await this.step.run("write", () => (this.charged = 1));
     if (change === "pages") await this.step.run("write", () => take(pages));
     if (change === "harmless") {
       await this.step.run("write", () => enter(once));
@@ -246,7 +247,7 @@ class Interpreter {
     }
     if (change === "seen") for (const name of ["write", "again"]) await this.step.run(name, () => enter(seen));
     await this.perform(script);
-    return rows.length + nested.rows.length + agent.cost + client.retries + (pages.next().value ?? 0);
+    return (this.charged ?? 0) + rows.length + nested.rows.length + agent.cost + client.retries + (pages.next().value ?? 0);
   }
 
   /** A loop whose step follows the save of its page's cursor. With `saves_first`, that cursor is still its own. */

@@ -53,6 +53,8 @@ class Agent:
     def update(self):
         self.cost += 1
 
+    execute = update
+
 
 class Api:
     def __init__(self):
@@ -293,7 +295,10 @@ class Interpreter:
             case "nested":
                 await call(step, "run", "write", lambda: enter(nested["rows"]))
             case "agent":
-                await call(step, "run", "write", agent.update)
+                await call(step, "run", "write", agent.execute)
+            case "field":
+                self.charged = 0
+                await call(step, "run", "write", lambda: setattr(self, "charged", 1))
             case "pages":
                 await call(step, "run", "write", take, pages)
             case "seen":
@@ -307,6 +312,8 @@ class Interpreter:
                 await call(step, "run", "request", client.request)
                 await call(step, "run", "count", len, rows)
         await self.perform(script)
+        if change == "field":
+            return self.charged
         return len(rows) + len(nested["rows"]) + agent.cost + client.retries + next(pages, 0)
 
     async def do_tail(self, script=(), fails_at=None, saves_first=False):

@@ -30,8 +30,10 @@ interface Variable extends Mention {
 export interface Uses {
   /** `readSlots` returns the current value, and the size and the items of each container in that. */
   written: { name: string; readSlots(): unknown[]; isOwn?: true }[];
-  /** The name of an iterator that it advances, or of a field of `this` that it sets. Neither can be compared. */
+  /** The name of an iterator that it advances. */
   advanced: string | undefined;
+  /** That of a field of `this` which it sets. Like an iterator, it cannot be compared. */
+  field: string | undefined;
   /** Whether the same code may do something else at its next call, because it captures a function or hands on a value. */
   mayVary: boolean;
 }
@@ -123,7 +125,8 @@ export class Captures {
       (mayAdvance(it) || (handed.includes(it) && isIterable(it.value)));
     return {
       written: [...written, ...handed.flatMap((it) => this.#placesIn(it))],
-      advanced: variables.find(isAdvanced)?.name ?? this.#fieldSetBy(sourceOf(root)),
+      advanced: variables.find(isAdvanced)?.name,
+      field: this.#fieldSetBy(sourceOf(root)),
       mayVary: variables.some((it) => typeof it.value === "function" || (handed.includes(it) && isNothing(it.value))),
     };
   }

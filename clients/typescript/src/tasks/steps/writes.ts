@@ -28,14 +28,15 @@ export class Writes {
     if (harmless.has(source)) return undefined;
 
     const uses = run.captures.usesOf(action);
-    if (uses.written.length > 0 || uses.advanced) return new Writes(uses);
+    if (uses.written.length > 0 || uses.advanced || uses.field) return new Writes(uses);
     if (!uses.mayVary) harmless.add(source);
     return undefined;
   }
 
   /** Follows the step's function. It notes an iterator, or the first changed slot with a digest of its old value. */
   addTo(form: Form): Form {
-    if (this.#uses.advanced) return withExtra(form, { wrote: [this.#uses.advanced] });
+    const unseen = this.#uses.advanced ?? this.#uses.field;
+    if (unseen) return withExtra(form, { wrote: [unseen] });
 
     for (const [at, variable] of this.#uses.written.entries()) {
       const [before = [], after] = [this.#before[at], variable.readSlots()];
@@ -51,9 +52,9 @@ export class Writes {
   }
 
   checkReplay(step: string, wrote: NonNullable<Form["wrote"]>): void {
-    const { written, advanced } = this.#uses;
+    const { written, advanced, field } = this.#uses;
+    if (field === wrote[0]) throw lacking(step, field);
     if (advanced === wrote[0]) {
-      if (advanced.startsWith("this.")) throw lacking(step, advanced);
       const problem = `the step "${step}" has advanced "${advanced}", which this resume would repeat`;
       throw new Refusal(`${problem}; take the items outside the step`);
     }

@@ -3,7 +3,7 @@
 A change counts only if other code can miss it. Many are private, as when a client keeps its token.
 """
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Container, Iterator
 from contextlib import suppress
 from dataclasses import is_dataclass
 from functools import partial
@@ -95,33 +95,41 @@ class Writes:
 
 def _places_of(captures: Captures, reads: Reads, call: partial[Any]) -> Iterator[_Place]:
     """First the variables that a local function itself changes, and then all that a function could be handed."""
-    own = set()
-    for function, variables in _local_functions(call):
-        uses = uses_of(function.__code__)
-        for it in variables:
-            is_written = it.name in uses.assigned or (it.name in uses.mutated and is_data(it.value))
-            is_advanced = uses.takes_items and _is_iterator(it.value) and not hasattr(type(it.value), "execute")
-            if (is_written or is_advanced) and not captures.is_lasting(it):
-                own.add(it.name)
-                yield _Place(it.name, partial(getattr, it, "value"))
+    own = [it for it in _changed_by_own_code(call) if not captures.is_lasting(it)]
+    yield from (_Place(it.name, partial(getattr, it, "value")) for it in own)
 
     names = getattr(getattr(call.func, "__code__", None), "co_names", (getattr(call.func, "__name__", ""),))
     for it in captures.variables_of(call):
-        if type(value := it.value) in _SCALARS or it.name in own or captures.is_lasting_value(value):
+        value = it.value
+        if type(value) in _SCALARS or captures.is_lasting_value(value) or any(it.name == other.name for other in own):
             continue
 
         is_read = partial(reads.has, it.name, value)
         if _is_temporary_file(value):
             yield _Place(it.name, partial(getattr, value, "file"), partial(is_read, None))
-        elif hasattr(type(value), "execute"):
-            # A database cursor is usually reused for new queries.
-            if "fetchmany" in names and "execute" not in names and captures.is_iterator_of_run(value):
-                yield _Place(it.name, partial(getattr, it, "value"), partial(is_read, None))
-        elif (_is_iterator(value) and "seek" not in names) or _is_record(value):
+        elif _may_advance(value, names) or _is_record(value):
             yield _Place(it.name, partial(getattr, it, "value"), partial(is_read, None))
         else:
             for name in attributes_of(value):
                 yield _Place(f"{it.name}.{name}", partial(getattr, value, name, None), partial(is_read, name))
+
+
+def _changed_by_own_code(call: partial[Any]) -> Iterator[Variable]:
+    for function, variables in _local_functions(call):
+        uses = uses_of(function.__code__)
+        for it in variables:
+            is_written = it.name in uses.assigned or (it.name in uses.mutated and is_data(it.value))
+            if is_written or (uses.takes_items and _may_advance(it.value, ())):
+                yield it
+
+
+def _may_advance(value: object, names: Container[str]) -> bool:
+    """`names` are those in the step's code. A database cursor is usually reused for a new query."""
+    if not _is_iterator(value):
+        return False
+    if hasattr(type(value), "execute"):
+        return "fetchmany" in names and "execute" not in names
+    return "seek" not in names
 
 
 def _local_functions(call: partial[Any]) -> Iterator[tuple[FunctionType, list[Variable]]]:
