@@ -4,7 +4,6 @@
 //! A key that a task derives is a SHA-256, which nobody can choose. A partition therefore keeps nothing until it gets another key.
 
 use imbl::OrdMap;
-use mortarmq_delivery::MessageIndex;
 use mortarmq_types::{KeyHash, Partition, Seq};
 use siphasher::sip::SipHasher24;
 
@@ -32,15 +31,13 @@ impl Topic {
         }
 
         let group = self.groups.get(QUEUE_GROUP).map(|id| &groups[id].partitions[partition.index()]);
-        let is_settled = |seq| match group {
-            Some(group) => !group.owes(seq, stored.facts().due_of(seq)),
-            None => seq < stored.kept.first_seq,
-        };
+        let is_needed =
+            |hash, last| group.map_or(last >= stored.kept.first_seq, |group| group.may_supersede_key(hash, last));
 
-        // Hashes are spread evenly, so dropping the settled ones among its neighbors keeps their share below a half.
-        let later = stored.key_digests.iter().flat_map(|digests| digests.range(hash..).chain(digests));
+        // Hashes are spread evenly, so dropping the needless ones among its neighbors keeps their share below a half.
+        let neighbors = stored.key_digests.iter().flat_map(|digests| digests.range(hash..).chain(digests)).take(SWEPT);
         let settled: Vec<_> =
-            later.take(SWEPT).filter(|(_, (seq, _))| is_settled(*seq)).map(|(hash, _)| *hash).collect();
+            neighbors.filter(|(hash, (last, _))| !is_needed(**hash, *last)).map(|(hash, _)| *hash).collect();
 
         let stored = self.partition_mut(partition.index()).expect("it has just stored the message");
         let digests = stored.key_digests.get_or_insert_default();

@@ -53,6 +53,15 @@ impl GroupPartition {
         self.latest().is_some_and(|latest| latest.scanned_to < self.position)
     }
 
+    /// Whether a new message of a key could supersede an earlier one. `last` is the key's last message so far.
+    #[must_use]
+    pub fn may_supersede_key(&self, key: KeyHash, last: Seq) -> bool {
+        match self.latest() {
+            Some(latest) => last >= latest.scanned_to || latest.by_key.get(&key).is_some(),
+            None => self.owes(last, None),
+        }
+    }
+
     /// Takes one step of the scan, unless it is complete.
     pub(crate) fn scan_next(&mut self, index: &dyn MessageIndex, outcome: &mut LeaseOutcome) {
         let Some(from) = self.latest().map(|latest| latest.scanned_to).filter(|from| *from < self.position) else {
