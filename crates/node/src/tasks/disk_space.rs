@@ -45,9 +45,14 @@ impl Checkpoints {
             return;
         }
 
-        if let Some(through) = self.erasure.take_expired(now.monotonic) {
-            let log_index = through.min(self.durable);
-            base.outputs.push(Output::ReleaseJournal { log_index, keep_bytes: 0, spares: Spares::Keep });
+        // Another leader may have cut the log, and entries may have been applied only after the erasure's checkpoint.
+        match self.erasure.expired(now.monotonic).map(|through| through.min(base.replica.last_log_index())) {
+            Some(log_index) if log_index <= self.durable => {
+                self.erasure.note_released();
+                base.outputs.push(Output::ReleaseJournal { log_index, keep_bytes: 0, spares: Spares::Keep });
+            }
+            Some(_) => self.request(now.monotonic.after_ms(self.removal_delay_ms())),
+            None => {}
         }
         if self.erasure.begin(now.monotonic, base.replica.last_log_index()) {
             self.release_with(base, Spares::Erase);

@@ -8,7 +8,7 @@ pub(super) struct Erasure {
     /// Whether a topic was deleted since the last one.
     is_wanted: bool,
     next_at: MonotonicTime,
-    /// The last log index in the earlier files, until `next_at`.
+    /// The last log index in the earlier files, until they are released.
     kept_through: Option<u64>,
     inherited: Inherited,
 }
@@ -32,11 +32,15 @@ impl Erasure {
     }
 
     /// The log index up to which no journal is kept for peers any longer. One that still lags gets a snapshot.
-    pub(super) fn take_expired(&mut self, now: MonotonicTime) -> Option<u64> {
-        self.kept_through.take_if(|_| now >= self.next_at)
+    pub(super) fn expired(&self, now: MonotonicTime) -> Option<u64> {
+        self.kept_through.filter(|_| now >= self.next_at)
     }
 
-    /// Returns whether an erasure begins now. Call [`Self::take_expired`] first.
+    pub(super) const fn note_released(&mut self) {
+        self.kept_through = None;
+    }
+
+    /// Returns whether an erasure begins now.
     pub(super) fn begin(&mut self, now: MonotonicTime, last_log_index: u64) -> bool {
         match self.inherited {
             Inherited::Unscheduled => self.inherited = Inherited::DueAt(now.after_ms(INTERVAL_MS)),
@@ -47,7 +51,6 @@ impl Erasure {
             return false;
         }
 
-        assert!(self.kept_through.is_none(), "the last erasure has ended");
         *self = Self { next_at: now.after_ms(INTERVAL_MS), kept_through: Some(last_log_index), ..Self::default() };
         true
     }
