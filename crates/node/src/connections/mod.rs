@@ -55,8 +55,8 @@ struct Connection {
     is_congested: bool,
     /// Whether it is being evicted for reading too slowly.
     is_evicted: bool,
-    /// Deliveries that it did not accept while closing. On eviction they are released; otherwise its members keep them.
-    refused: Vec<(GroupId, Vec<Unsent>)>,
+    /// Deliveries that it did not accept while closing, by subscription. On eviction they are released; otherwise its members keep them.
+    refused: BTreeMap<u16, Vec<Unsent>>,
     subscriptions: BTreeMap<u16, (GroupId, MemberId)>,
 }
 
@@ -111,6 +111,7 @@ impl Connections {
     pub(crate) fn unsubscribe(&mut self, address: Address, subscription: u16) {
         if let Some(open) = self.open.get_mut(&address) {
             open.subscriptions.remove(&subscription);
+            open.refused.remove(&subscription);
         }
     }
 
@@ -120,14 +121,14 @@ impl Connections {
     }
 
     /// Remembers deliveries that a closing connection did not accept.
-    pub(crate) fn keep_refused(&mut self, address: Address, group: GroupId, unsent: Vec<Unsent>) {
-        if let Some(open) = self.open.get_mut(&address) {
-            open.refused.push((group, unsent));
+    pub(crate) fn keep_refused(&mut self, address: Address, subscription: u16, unsent: Vec<Unsent>) {
+        if let Some(open) = self.open.get_mut(&address).filter(|open| open.subscriptions.contains_key(&subscription)) {
+            open.refused.entry(subscription).or_default().extend(unsent);
         }
     }
 
     /// Marks a connection as evicted for reading too slowly, and returns the deliveries that it did not accept.
-    pub(crate) fn evict(&mut self, address: Address) -> Option<Vec<(GroupId, Vec<Unsent>)>> {
+    pub(crate) fn evict(&mut self, address: Address) -> Option<BTreeMap<u16, Vec<Unsent>>> {
         let open = self.open.get_mut(&address)?;
         open.is_evicted = true;
         Some(std::mem::take(&mut open.refused))

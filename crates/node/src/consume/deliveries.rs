@@ -55,7 +55,8 @@ impl Consumers {
                 seq: lease.seq,
                 delivery_id: lease.delivery_id,
             };
-            return self.release_unsent(engine, deliver.group, deliver.leases.iter().map(unsent).collect());
+            let unsent: Vec<Unsent> = deliver.leases.iter().map(unsent).collect();
+            return engine.release_unsent(deliver.group, &unsent);
         }
         let pull = pull.map(|(id, _)| id);
         if let Some(id) = pull {
@@ -142,11 +143,11 @@ impl Consumers {
     /// Stops leasing to a connection for good, and releases its unsent messages.
     pub(crate) fn evict(&mut self, engine: &mut Engine, address: Address) {
         let Some(refused) = engine.connections.evict(address) else { return };
-        for (group, unsent) in refused {
-            self.release_unsent(engine, group, unsent);
+        for (subscription, unsent) in refused {
+            engine.release((address, subscription), &unsent);
         }
         for batch in self.sends.drop_connection(address) {
-            self.release_unsent(engine, batch.group, batch.unsent());
+            engine.release_unsent(batch.group, &batch.unsent());
         }
     }
 
@@ -317,7 +318,7 @@ impl Consumers {
             engine.hold(group, held);
         }
         for (group, unsent) in released {
-            self.release_unsent(engine, group, unsent);
+            engine.release_unsent(group, &unsent);
         }
         for (id, count) in pulled {
             self.pull_sent(engine, id, count);

@@ -56,7 +56,7 @@ impl Consumers {
             Command::CreateGroup(CreateGroup { topic, group, settings, start })
         };
         match engine.base.check_apply_version(&command) {
-            Ok(()) => engine.writes.add_command(&command, WaiterKind::Join { to, session }),
+            Ok(()) => engine.writes.add_command(&command, WaiterKind::Join { to, session, replaces: None }),
             Err(failure) => engine.respond(to, Err(failure)),
         }
     }

@@ -8,11 +8,11 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use mortarmq_calls::refusal::failure;
-use mortarmq_calls::{Failure, Resume, Subscribe, Unsent};
+use mortarmq_calls::{Failure, Resume, Subscribe};
 use mortarmq_delivery::Leased;
-use mortarmq_shard::command::{ResumeMember, STEPS_MAX, SettleItem, SettleKind};
+use mortarmq_shard::command::{ResumeMember, STEPS_MAX};
 use mortarmq_shard::{Command, Group, NoticeKind, Outcome, Refusal};
-use mortarmq_types::{CommitIndex, DeliveryId, GroupId, MemberId, Partition, mutant};
+use mortarmq_types::{CommitIndex, DeliveryId, MemberId, Partition, mutant};
 
 use crate::api::address::{Destination, ReplySlot};
 use crate::api::config::Now;
@@ -36,9 +36,9 @@ impl Consumers {
     ) {
         let (topic, group, member) = (subscribe.topic, subscribe.group, resume.member);
         let secret_hash = secret_hash(resume.secret);
-        if let Some(group_id) = engine.base.state().group_of_member(topic, &group, member, secret_hash) {
+        let group_id = engine.base.state().group_of_member(topic, &group, member, secret_hash);
+        if let Some(group_id) = group_id {
             self.dispatch_mut().sessions.renew((group_id, member), now.monotonic);
-            self.mark_resumed((group_id, member), true);
         }
         let session = NewSession {
             subscription: subscribe.subscription,
@@ -49,53 +49,7 @@ impl Consumers {
             declared: None,
         };
         let command = Command::ResumeMember(ResumeMember { topic, group, member, secret_hash, subscribed_at: None });
-        engine.writes.add_command(&command, WaiterKind::Join { to, session });
-    }
-
-    /// Proposes a pipeline's resume. It does not renew the session, because the client may be long gone.
-    pub(crate) fn add_auto_resume(&mut self, engine: &mut Engine, to: ReplySlot, resume: Box<Resume>) {
-        let Resume { topic, member, subscribed_at, .. } = *resume;
-        let (group, secret_hash) = (resume.group.clone(), secret_hash(resume.secret));
-        let state = engine.base.state();
-        if let Some(group_id) = state.group_of_member(topic, &group, member, secret_hash)
-            && state.groups[&group_id].members[&member].subscribed_at == subscribed_at
-        {
-            self.mark_resumed((group_id, member), true);
-        }
-
-        let command = ResumeMember { topic, group, member, secret_hash, subscribed_at: Some(subscribed_at) };
-        engine.writes.add_command(&Command::ResumeMember(command), WaiterKind::Resume { to, resume });
-    }
-
-    fn mark_resumed(&mut self, key: SessionKey, is_proposed: bool) {
-        if let Some(session) = self.dispatch_mut().sessions.get_mut(key) {
-            session.is_being_resumed = is_proposed;
-        }
-    }
-
-    /// Whether a proposed resume is about to end a member's subscription. A release from that would follow the resume in the log, and
-    /// so take away a lease that the new connection has just been sent.
-    fn is_being_resumed(&self, key: SessionKey) -> bool {
-        let session = self.dispatch.as_ref().and_then(|dispatch| dispatch.sessions.get(key));
-        session.is_some_and(|session| session.is_being_resumed)
-    }
-
-    /// Refuses a client's releases while its member is being resumed.
-    pub(crate) fn check_releases(&self, key: SessionKey, items: &[SettleItem]) -> Result<(), Failure> {
-        if items.iter().any(|item| item.kind == SettleKind::Release) && self.is_being_resumed(key) {
-            return Err(failure(&Refusal::UnknownMember));
-        }
-        Ok(())
-    }
-
-    /// Releases leases that could not be sent, except those that a proposed resume will send.
-    pub(crate) fn release_unsent(&self, engine: &mut Engine, id: GroupId, mut unsent: Vec<Unsent>) {
-        let holder = |unsent: &Unsent| {
-            let partition = engine.base.state().groups.get(&id)?.partitions.get(unsent.partition.index())?;
-            Some(partition.granted(&partition.lease_of(unsent.seq)?.lease()?).member)
-        };
-        unsent.retain(|unsent| !holder(unsent).is_some_and(|member| self.is_being_resumed((id, member))));
-        engine.add_broker_settles(id, unsent.into_iter().map(|lease| (lease, SettleKind::Release)));
+        engine.writes.add_resume(&command, WaiterKind::Join { to, session, replaces: group_id.map(|_| member) });
     }
 
     /// Attaches a session to the stream whose resume was applied, and queues everything that the client has missed.
@@ -115,7 +69,6 @@ impl Consumers {
         let Outcome::Joined { group: group_id, member } = *outcome else { return Err(gone()) };
         let key = (group_id, member);
         let destination = (to.address, resume.subscription);
-        self.mark_resumed(key, false);
 
         // The same batch may have ended the member.
         let group = engine.base.state().groups.get(&group_id).filter(|group| group.members.contains_key(&member));
@@ -226,6 +179,18 @@ impl Consumers {
             self.queue(engine, destination, topic, (id, partition), batch, None);
         }
     }
+}
+
+/// Proposes a pipeline's resume. It does not renew the session, because the client may be long gone.
+pub(crate) fn add_auto_resume(engine: &mut Engine, to: ReplySlot, resume: Box<Resume>) {
+    let Resume { topic, member, subscribed_at, .. } = *resume;
+    let (group, secret_hash) = (resume.group.clone(), secret_hash(resume.secret));
+    let state = engine.base.state();
+    let found = state.group_of_member(topic, &group, member, secret_hash).map(|id| &state.groups[&id].members[&member]);
+    let replaces = found.is_some_and(|found| found.subscribed_at == subscribed_at).then_some(member);
+
+    let command = ResumeMember { topic, group, member, secret_hash, subscribed_at: Some(subscribed_at) };
+    engine.writes.add_resume(&Command::ResumeMember(command), WaiterKind::Resume { to, resume, replaces });
 }
 
 /// Groups consecutive leases of one partition.

@@ -59,8 +59,6 @@ pub(crate) struct Session {
     deadline: MonotonicTime,
     /// Whether it has expired, and its end is proposed.
     pub(super) ending: bool,
-    /// Whether a resume is proposed. Applying that ends its subscription.
-    pub(super) is_being_resumed: bool,
 }
 
 impl Sessions {
@@ -194,7 +192,6 @@ impl Session {
             session_ms,
             deadline,
             ending: false,
-            is_being_resumed: false,
         }
     }
 

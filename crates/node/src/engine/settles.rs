@@ -6,7 +6,7 @@ use mortarmq_shard::ledger::longest_start;
 use mortarmq_shard::{Command, SettleCode, SettleItem, SettleKind};
 use mortarmq_types::{GroupId, Mutant, Seq};
 
-use crate::api::address::{Address, ReplySlot};
+use crate::api::address::{Address, Destination, ReplySlot};
 use crate::api::reply::Response;
 use crate::engine::Engine;
 use crate::read::unreadable::HeldBack;
@@ -89,6 +89,17 @@ impl Engine {
         self.add_broker_settles(group, settles);
     }
 
+    /// Releases leases that could not be sent, except those that a proposed resume will send.
+    pub(crate) fn release_unsent(&mut self, group: GroupId, unsent: &[Unsent]) {
+        let holder = |unsent: &Unsent| {
+            let partition = self.base.state().groups.get(&group)?.partitions.get(unsent.partition.index())?;
+            Some(partition.granted(&partition.lease_of(unsent.seq)?.lease()?).member)
+        };
+        let is_free = |unsent: &&Unsent| holder(unsent).is_none_or(|member| !self.writes.is_resuming(member));
+        let released: Vec<_> = unsent.iter().filter(is_free).map(|lease| (*lease, SettleKind::Release)).collect();
+        self.add_broker_settles(group, released.into_iter());
+    }
+
     /// Adds settles that the broker itself issues for deliveries of a group.
     pub(crate) fn add_broker_settles(&mut self, group: GroupId, settles: impl Iterator<Item = (Unsent, SettleKind)>) {
         let item = |(lease, kind): (Unsent, SettleKind)| SettleItem {
@@ -106,6 +117,13 @@ impl Engine {
         while settles.peek().is_some() {
             let items = settles.by_ref().take(ITEMS_MAX).collect();
             self.writes.add_command(&Command::Settle(Settle { group, items }), WaiterKind::Nobody);
+        }
+    }
+
+    /// Releases leases that could not be sent to a subscription, unless it has ended.
+    pub(crate) fn release(&mut self, (address, subscription): Destination, unsent: &[Unsent]) {
+        if let Some((group, _)) = self.connections.member(address, subscription) {
+            self.release_unsent(group, unsent);
         }
     }
 }

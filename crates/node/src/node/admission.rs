@@ -1,8 +1,9 @@
 //! Admission: a request becomes a command in the open batch, gets an immediate response, or is refused up front.
 
+use mortarmq_calls::refusal::failure;
 use mortarmq_calls::{Failure, Request};
 use mortarmq_shard::command::{CreateTopic, ITEMS_MAX, OwnerAction, OwnerCommand};
-use mortarmq_shard::{Command, SettleItem, SettleKind};
+use mortarmq_shard::{Command, Refusal, SettleItem, SettleKind};
 use mortarmq_types::Mutant;
 use mortarmq_wire::ErrorCode;
 
@@ -13,6 +14,7 @@ use crate::api::reply::Response;
 use crate::calls::serve::{LEASE_TOO_LONG, extends_too_long};
 use crate::consume::notices::confirm_notice;
 use crate::consume::requests::PullLimits;
+use crate::consume::resume::add_auto_resume;
 use crate::engine::settles::delivery_count;
 use crate::node::Node;
 use crate::read::read_index::PendingQuery;
@@ -119,11 +121,13 @@ impl Node {
             Request::Metadata { names } => engine.reads.await_read_index(PendingQuery::Metadata { to, names }),
             Request::Subscribe(subscribe) => consumers.add_subscribe(engine, now, to, subscribe),
             Request::Member(request) => self.add_member_request(to, request)?,
-            Request::Resume(resume) => consumers.add_auto_resume(engine, to, resume),
+            Request::Resume(resume) => add_auto_resume(engine, to, resume),
             Request::Settle { subscription, items } => {
-                let key = member(subscription)?;
-                consumers.check_releases(key, &items)?;
-                engine.add_settle(to, key.0, items);
+                let (group, holder) = member(subscription)?;
+                if items.iter().any(|item| item.kind == SettleKind::Release) && engine.writes.is_resuming(holder) {
+                    return Err(failure(&Refusal::UnknownMember));
+                }
+                engine.add_settle(to, group, items);
             }
             Request::SettleGroup { group, items } => engine.add_settle(to, group, items),
             Request::ConfirmNotice { subscription, kind, ownership_epoch } => {

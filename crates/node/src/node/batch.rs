@@ -162,6 +162,7 @@ impl Node {
 
     fn fail_waiters(&mut self, waiters: Vec<Waiter>, failure: &Failure) {
         for waiter in waiters {
+            self.engine.writes.end_wait(&waiter.kind);
             match waiter.kind {
                 WaiterKind::Nobody => {}
                 WaiterKind::Connection(to)

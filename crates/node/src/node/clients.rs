@@ -61,14 +61,10 @@ impl Node {
                 }
             }
             StreamInput::Refused { subscription, unsent } if !engine.connections.is_evicted(address) => {
-                if let Some((group, _)) = engine.connections.member(address, subscription) {
-                    engine.connections.keep_refused(address, group, unsent);
-                }
+                engine.connections.keep_refused(address, subscription, unsent);
             }
             StreamInput::Unsent { subscription, unsent } | StreamInput::Refused { subscription, unsent } => {
-                if let Some((group, _)) = engine.connections.member(address, subscription) {
-                    consumers.release_unsent(engine, group, unsent);
-                }
+                engine.release((address, subscription), &unsent);
             }
             StreamInput::NoMoreRequests => consumers.end_waits(address, now),
             StreamInput::Evicted => consumers.evict(engine, address),

@@ -59,6 +59,7 @@ impl Node {
     fn respond_to_waiters(&mut self, now: Now, waiters: Vec<Waiter>, outcomes: Vec<Outcome>, mut positions: Positions) {
         let mut outcomes = outcomes.into_iter();
         for waiter in waiters {
+            self.engine.writes.end_wait(&waiter.kind);
             if let WaiterKind::Admin { query } = waiter.kind {
                 let (mut taken, mut position) = (Vec::new(), self.position());
                 for _ in 0..waiter.commands {
@@ -78,11 +79,11 @@ impl Node {
                         let result = to_response(to.address, outcome, self.engine.base.state());
                         self.engine.connections.respond_applied(to.plus(u64::from(offset)), Reply { position, result });
                     }
-                    WaiterKind::Join { to, session } => {
+                    WaiterKind::Join { to, session, .. } => {
                         let result = self.consumers.open_session(&mut self.engine, now, *to, session, outcome);
                         self.engine.connections.respond_applied(*to, Reply { position, result });
                     }
-                    WaiterKind::Resume { to, resume } => {
+                    WaiterKind::Resume { to, resume, .. } => {
                         let result = self.consumers.continue_session(&mut self.engine, *to, resume, &outcome);
                         self.engine.connections.respond_applied(*to, Reply { position, result });
                     }

@@ -4,6 +4,7 @@ mod deletions;
 pub(crate) mod journal_queue;
 pub(crate) mod open_batch;
 pub(crate) mod proposer;
+mod resumes;
 pub(crate) mod segment_work;
 #[cfg(feature = "mutants")]
 mod staged;

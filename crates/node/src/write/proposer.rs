@@ -1,10 +1,10 @@
 //! The leader's batches, from the open one to those that wait for their commit, and the requests that wait for space in a batch.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 
 use mortarmq_calls::Request;
 use mortarmq_shard::{Rule, State};
-use mortarmq_types::{ClusterTime, Epoch, MonotonicTime};
+use mortarmq_types::{ClusterTime, Epoch, MemberId, MonotonicTime};
 
 use crate::api::address::{Address, ReplySlot};
 use crate::api::config::Now;
@@ -21,6 +21,8 @@ pub(crate) struct Proposer {
     overflow: VecDeque<Parked>,
     overflow_bytes: u64,
     pub(super) deletions: Vec<HeldDeletion>,
+    /// For each member that is being resumed, the number of those waiters.
+    pub(super) resumes: BTreeMap<MemberId, u32>,
     /// Batches that are proposed and not applied yet, oldest first.
     proposed: VecDeque<ProposedBatch>,
     last_proposed_at: MonotonicTime,

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use mortarmq_shard::forwarding::ForwardKey;
 use mortarmq_shard::{JobAction, SettingsPatch};
-use mortarmq_types::{DeliveryId, GroupId, MoveId, Partition, Seq, TopicIncarnation};
+use mortarmq_types::{DeliveryId, GroupId, MemberId, MoveId, Partition, Seq, TopicIncarnation};
 
 use crate::api::address::ReplySlot;
 
@@ -26,11 +26,11 @@ pub(crate) enum WaiterKind {
     /// Respond to a connection, in consecutive slots starting at this one.
     Connection(ReplySlot),
     /// Respond to a connection, and open a session for the member that joined or resumed.
-    Join { to: ReplySlot, session: NewSession },
+    Join { to: ReplySlot, session: NewSession, replaces: Option<MemberId> },
     /// Respond to a member with a role.
     Member { to: ReplySlot, request: Box<mortarmq_calls::MemberRequest> },
     /// An automatic resume.
-    Resume { to: ReplySlot, resume: Box<mortarmq_calls::Resume> },
+    Resume { to: ReplySlot, resume: Box<mortarmq_calls::Resume>, replaces: Option<MemberId> },
     /// Respond to an admin operation once all of its commands are applied.
     Admin { query: u64 },
     /// Continue a redrive or purge of dead letters.
@@ -45,6 +45,16 @@ pub(crate) enum WaiterKind {
     Take { slot: u64 },
     /// Update the round of a link with the result of its `Feed`.
     Feed(RoundFeed),
+}
+
+impl WaiterKind {
+    /// For a resume that is expected to succeed: the member whose subscription it ends.
+    pub(super) const fn replaces(&self) -> Option<MemberId> {
+        match self {
+            Self::Join { replaces, .. } | Self::Resume { replaces, .. } => *replaces,
+            _ => None,
+        }
+    }
 }
 
 /// Session parameters that are not part of the join's outcome.

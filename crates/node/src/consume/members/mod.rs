@@ -58,13 +58,11 @@ impl Consumers {
         let Some(key) = found.filter(|(_, member)| *member == request.member) else { return };
 
         // The loss of a consumer must not cost these an attempt.
-        let mut unsent = Vec::new();
         for pending in self.sends.queue_mut((address, request.subscription)).into_iter().flatten() {
             if let Pending::Messages(batch) = pending {
-                unsent.extend(batch.unsent());
+                engine.release_unsent(batch.group, &batch.unsent());
             }
         }
-        self.release_unsent(engine, key.0, unsent);
 
         self.end_subscription(engine, key);
         if let Some(session) = self.dispatch_mut().sessions.get_mut(key) {

@@ -126,6 +126,18 @@ fn p7_old_connection_cannot_release_what_a_resume_resends() {
 }
 
 #[test]
+fn p7_eviction_releases_nothing_that_a_resume_has_resent() {
+    let (mut rig, topic, first) = rig();
+    rig.node.handle_refused(rig.now, CONNECTION, 1, &first[..1]);
+    rig.connect(SECOND);
+    resumed(&mut rig, SECOND, topic, &[]);
+
+    rig.node.handle_stream(rig.now, CONNECTION, StreamInput::Evicted);
+    rig.pump().expect("no crash");
+    assert!(acked(&mut rig, SECOND, &first[0]));
+}
+
+#[test]
 fn p5_queued_deliveries_wait_for_resume() {
     // Nothing is cached and reads are slow, so the connection breaks while its records are being read.
     let options = RigOptions { recent_bytes: 0, ..RigOptions::default() };
