@@ -120,9 +120,9 @@ fn p7_old_connection_cannot_release_what_a_resume_resends() {
     refused(&mut rig, CONNECTION, settle(1, &first[0], SettleKind::Release));
 
     assert_eq!(ids(&rig.take_deliveries()), ids(&first));
-    assert!(acked(&mut rig, SECOND, &first[1]));
     let replies = rig.request(SECOND, vec![settle(1, &first[0], SettleKind::Release)]).expect("no crash");
     assert!(replies.iter().all(|reply| reply.result.is_ok()), "{replies:?}");
+    assert!(acked(&mut rig, SECOND, &first[1]));
 }
 
 #[test]
