@@ -28,7 +28,7 @@ enum Property {
     OneWaits,
     /// Of the unique jobs of a key, at most one runs.
     OneRuns,
-    /// Without `keep_latest`, a due job waits only for a running unique job of its key.
+    /// Without `keep_latest`, a due job waits only for a unique job of its key that runs, or has begun and is not due.
     Concurrency,
 }
 
@@ -213,7 +213,9 @@ impl Task {
         }
 
         if self.history.shard.state().groups[&QUEUE].settings.get(Setting::KeepLatest) == 0 {
-            let running = self.unique_keys(|_, state| state == JobState::Leased);
+            let has_begun = |seq| self.history.shard.state().groups[&QUEUE].partitions[0].has_begun(seq);
+            let is_between_runs = |seq, state: JobState| has_begun(seq) && state != JobState::Ready;
+            let running = self.unique_keys(|seq, state| state == JobState::Leased || is_between_runs(seq, state));
             let is_stuck =
                 |(seq, job): (&Seq, &Job)| self.state(*seq) == JobState::Ready && !running.contains(&job.key);
             self.expect(Property::Concurrency, !self.jobs.iter().any(is_stuck));
