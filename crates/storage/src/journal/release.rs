@@ -15,7 +15,7 @@ pub struct Released {
 
 impl Journal {
     /// Frees the oldest files that hold no entry above `log_index`, as long as `keep_bytes` of newer files remain. The
-    /// file with the newest batch always stays. The caller must hold a durable checkpoint at `log_index` or above.
+    /// file with the newest batch always stays. The caller must hold a durable checkpoint at `log_index` or above, or pass 0.
     ///
     /// # Durability
     /// Each removal is durable before the next one starts, so a crash leaves no gap.
@@ -54,7 +54,9 @@ impl Journal {
         let newer = || self.older.iter().skip(1);
         let newest_batch_stays = self.file.holds_batches() || newer().any(|file| file.holds_batches);
         let left_bytes = self.bytes() - oldest.bytes;
-        let may_go = oldest.newest_index <= log_index && left_bytes >= keep_bytes && newest_batch_stays;
+        // Without a checkpoint, recovery takes a missing first file for lost data, even if it held no entry.
+        let is_covered = log_index > 0 && oldest.newest_index <= log_index;
+        let may_go = is_covered && left_bytes >= keep_bytes && newest_batch_stays;
         if may_go { self.older.pop_front() } else { None }
     }
 

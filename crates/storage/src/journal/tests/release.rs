@@ -54,6 +54,16 @@ fn files(count: u64) -> (MemoryDisk, Journal, Vec<JournalBatch>) {
 }
 
 #[test]
+fn p11_file_without_entries_stays_until_there_is_a_checkpoint() {
+    let disk = written(&[batch(1, &[]), batch(2, &[40_000]), full(3)]);
+    let (mut journal, ..) = recover(&disk).expect("recovered");
+
+    assert_eq!(journal.release(0, 0).expect("released"), Released::default());
+    recover(&disk).expect("the journal is whole");
+    assert_eq!(journal.release(1, 0).expect("released").files, 1);
+}
+
+#[test]
 fn only_the_oldest_files_go_that_are_covered_and_beyond_what_is_kept() {
     for (log_index, keep_bytes, freed) in [
         (99, 0, 0),
