@@ -190,11 +190,7 @@ impl StateSnapshot {
             limits::put(out, self);
             exchanges::put(out, self);
             recurring::put(out, &self.recurring, version);
-            topic::lifetimes::put(out, self);
-            topic::uniqueness::put(out, self);
-            topic::declarations::put(out, self);
-            topic::parents::put(out, self);
-            topic::key_digests::put(out, self);
+            topic::put_extras(out, self);
             families::put_ties(out, &self.ties);
             families::put_reserved(out, &self.dead_letter_ids);
             section::put(out, Section::Lineage, |out| lineage::put(out, &self.catalog.lineage));
@@ -268,11 +264,7 @@ fn take_state(reader: &mut Reader, tables: &mut Tables, unchanged: &mut Unchange
         limits::take(reader, &mut state)?;
         exchanges::take(reader, &mut state)?;
         recurring::take(reader, &mut state)?;
-        topic::lifetimes::take(reader, &mut state)?;
-        topic::uniqueness::take(reader, &mut state)?;
-        topic::declarations::take(reader, &mut state)?;
-        topic::parents::take(reader, &mut state)?;
-        topic::key_digests::take(reader, &mut state)?;
+        topic::take_extras(reader, &mut state)?;
         families::take_ties(reader, &mut state)?;
         families::take_reserved(reader, &mut state)?;
         lineage::take(reader, &mut state)?;

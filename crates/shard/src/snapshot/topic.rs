@@ -51,8 +51,8 @@ pub mod parents;
 pub mod uniqueness;
 
 use super::head::Head;
-use super::section::{self, Body, NUMBER_MAX, Section, put_settings, put_text};
-use super::{SnapshotError, families};
+use super::section::{self, Body, NUMBER_MAX, Reader, Section, put_settings, put_text};
+use super::{SnapshotError, StateSnapshot, families};
 use crate::apply::empty_partition;
 use crate::idempotency::{FirstUse, IdempotencyKey, Keys};
 use crate::names::{check_topic_name_at, source_name};
@@ -65,7 +65,7 @@ use crate::state::group_partitions::ChangedPartitions;
 use crate::state::index_window::IndexWindow;
 use crate::state::marks::{Mark, Marks};
 use crate::state::queues::lifetime::Lifetime;
-use crate::state::{PartitionState, Topic};
+use crate::state::{PartitionState, State, Topic};
 use bytes::{BufMut, BytesMut};
 use mortarmq_delivery::{Delayed, DuePosition, MessageMeta, Now};
 use mortarmq_types::{
@@ -73,6 +73,23 @@ use mortarmq_types::{
 };
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
+
+/// Appends the sections of what only some topics have.
+pub(super) fn put_extras(out: &mut BytesMut, snapshot: &StateSnapshot) {
+    lifetimes::put(out, snapshot);
+    uniqueness::put(out, snapshot);
+    declarations::put(out, snapshot);
+    parents::put(out, snapshot);
+    key_digests::put(out, snapshot);
+}
+
+pub(super) fn take_extras(reader: &mut Reader, state: &mut State) -> Result<(), SnapshotError> {
+    lifetimes::take(reader, state)?;
+    uniqueness::take(reader, state)?;
+    declarations::take(reader, state)?;
+    parents::take(reader, state)?;
+    key_digests::take(reader, state)
+}
 
 /// Appends the sections of these topics. From version 4 on, that of a topic always has its clock offsets, and then one byte for
 /// each partition, which is 0 if that is unused and has no section.
