@@ -184,6 +184,14 @@ impl Topics {
 }
 
 impl TopicPlan {
+    /// Notes where a consumer has found a group. A late reply about a deleted topic must not hide the group of the current one.
+    pub(crate) fn note_group(&mut self, group: usize, found_in: Option<TopicIncarnation>) {
+        let made_in = &mut self.groups[group].made_in;
+        if made_in.is_none() || *made_in != self.current {
+            *made_in = found_in;
+        }
+    }
+
     /// The header that makes a message unique or distinct, if it has one.
     pub(crate) fn uniqueness_header(&self, message: u64) -> Option<&'static str> {
         match message % 4 {

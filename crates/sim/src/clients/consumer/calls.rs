@@ -194,7 +194,7 @@ impl World {
     ) {
         let consumer = &self.consumers[number];
         if let Some(group) = consumer.group {
-            self.topics.get_mut(consumer.topic).groups[group].made_in = Some(received.group.topic);
+            self.topics.get_mut(consumer.topic).note_group(group, Some(received.group.topic));
         }
         // The time is converted between two clocks that count milliseconds and differ by at most a thousandth.
         let error_ms = 2 + took_ms.div_ceil(1000);

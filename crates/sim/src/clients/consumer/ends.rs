@@ -20,7 +20,7 @@ impl World {
     pub(super) fn note_mismatch(&mut self, number: usize, topic: Option<TopicIncarnation>, failure: &Failure) {
         let consumer = &self.consumers[number];
         if let Some(group) = consumer.group.filter(|_| failure.code == ErrorCode::GroupExistsMismatch) {
-            self.topics.get_mut(consumer.topic).groups[group].made_in = topic;
+            self.topics.get_mut(consumer.topic).note_group(group, topic);
         }
     }
 

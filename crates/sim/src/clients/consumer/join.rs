@@ -156,7 +156,7 @@ impl World {
                 consumer.heard_ns = consumer.joined_call_ns;
                 consumer.member = Some(Member { id: member, secret, topic });
                 let (of_topic, group) = (consumer.topic, consumer.group);
-                group.into_iter().for_each(|group| self.topics.get_mut(of_topic).groups[group].made_in = Some(topic));
+                group.into_iter().for_each(|group| self.topics.get_mut(of_topic).note_group(group, Some(topic)));
                 if !is_resume {
                     // The planned actions belonged to the previous member.
                     self.consumers[number].plans.clear();
