@@ -10,7 +10,7 @@ import { inspect, types } from "node:util";
 
 import type { Pool, PoolClient } from "pg";
 
-import { checkNames, checkNoOptions, isObject, parseExactly, warn } from "./checks.js";
+import { checkNames, checkNoOptions, isObject, parseExactly } from "./checks.js";
 import { findMistake, markOutage, SetupError } from "./consumer/handler.js";
 import { Reject } from "./errors.js";
 import { checkNotPostponed, Publish, type Delivery } from "./message.js";
