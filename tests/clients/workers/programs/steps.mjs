@@ -247,7 +247,9 @@ class Interpreter {
     }
     if (change === "seen") for (const name of ["write", "again"]) await this.step.run(name, () => enter(seen));
     await this.perform(script);
-    return (this.charged ?? 0) + rows.length + nested.rows.length + agent.cost + client.retries + (pages.next().value ?? 0);
+    return (
+      (this.charged ?? 0) + rows.length + nested.rows.length + agent.cost + client.retries + (pages.next().value ?? 0)
+    );
   }
 
   /** A loop whose step follows the save of its page's cursor. With `saves_first`, that cursor is still its own. */
