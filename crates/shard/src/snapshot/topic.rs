@@ -55,6 +55,7 @@ use super::section::{self, Body, NUMBER_MAX, Reader, Section, put_settings, put_
 use super::{SnapshotError, StateSnapshot, families};
 use crate::apply::empty_partition;
 use crate::idempotency::{FirstUse, IdempotencyKey, Keys};
+use crate::key_digests::KeyDigests;
 use crate::names::{check_topic_name_at, source_name};
 use crate::producer::{ProducerStream, Producers, Remembered, StreamKey};
 use crate::retention::Kept;
@@ -312,7 +313,7 @@ pub(super) fn take_partition(
         schedule,
         pins: Default::default(),
         kept,
-        key_digests: None,
+        key_digests: KeyDigests::new(),
         uniqueness: Default::default(),
     })
 }

@@ -254,8 +254,7 @@ pub struct PartitionState {
     /// The retention state.
     pub kept: Kept,
     pub(crate) uniqueness: UniquenessRuns,
-    /// `None` until it gets a unique message whose key is not derived.
-    pub(crate) key_digests: Option<KeyDigests>,
+    pub(crate) key_digests: KeyDigests,
 }
 
 impl State {

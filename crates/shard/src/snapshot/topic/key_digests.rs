@@ -18,8 +18,8 @@ use crate::state::{State, topic_of};
 pub(in crate::snapshot) fn put(out: &mut BytesMut, snapshot: &StateSnapshot) {
     let mut found = Vec::new();
     for (id, topic) in snapshot.topics.iter().filter(|(_, topic)| topic.has_unique()) {
-        let partitions = topic.partitions.iter().enumerate();
-        found.extend(partitions.filter_map(|(number, stored)| Some((id, number, stored.key_digests.as_ref()?))));
+        let partitions = topic.partitions.iter().enumerate().filter(|(_, stored)| !stored.key_digests.is_empty());
+        found.extend(partitions.map(|(number, stored)| (id, number, &stored.key_digests)));
     }
     if found.is_empty() {
         return;
@@ -48,7 +48,7 @@ pub(in crate::snapshot) fn take(reader: &mut Reader, state: &mut State) -> Resul
         let topic = topic.filter(|topic| topic.has_unique() && (id, number) > previous);
         let stored = topic.and_then(|topic| topic.partition_mut(number as usize));
         let stored = stored.ok_or_else(|| body.wrong("partition", number))?;
-        stored.key_digests = Some(take_digests(&mut body, stored.last_seq)?);
+        stored.key_digests = take_digests(&mut body, stored.last_seq)?;
         previous = (id, number);
     }
     body.finish()
@@ -66,7 +66,7 @@ fn put_digests(out: &mut BytesMut, digests: &KeyDigests) {
 fn take_digests(body: &mut Body, last_seq: Seq) -> Result<KeyDigests, SnapshotError> {
     let mut digests = KeyDigests::new();
     let mut hash = 0_u64;
-    for _ in 0..body.u64_in("keys", 0, KEYS_MAX as u64)? {
+    for _ in 0..body.u64_in("keys", 1, KEYS_MAX as u64)? {
         hash = body.u64_in("key hash", hash.saturating_add(1), u64::MAX)?;
         let seq = Seq::new(body.u64_in("sequence", 1, last_seq.get())?);
         digests.insert(KeyHash::new(hash), (seq, body.u64()?));

@@ -89,7 +89,7 @@ fn digests_of_settled_keys_are_dropped() {
     task.history.run(&create_group("default"));
     let mut sizes = Vec::new();
     for number in 0..400 {
-        task.history.apply(publish(format!("key {number}").as_bytes(), true, Times { delay_ms: 0, ttl_ms: 0 }));
+        task.history.apply(publish(format!("sha256:{number:064x}").as_bytes(), true, Times { delay_ms: 0, ttl_ms: 0 }));
         task.take();
         let (partition, first_seq, first_delivery) = task.history.leases.pop().unwrap();
         let items = vec![SettleItem { partition, first_seq, first_delivery, count: 1, kind: SettleKind::Ack }];
