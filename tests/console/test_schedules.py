@@ -80,7 +80,7 @@ def test_run_now_publishes_once_despite_a_lost_response(page, node):
     expect(fact(page, "State")).to_have_text("paused")
 
 
-def test_cron_warning_is_shown(page, node):
+def test_ambiguous_cron_is_refused(page, node):
     create(node, "orders")
     page.goto(f"{node.console}#/topics/orders/schedules")
     page.get_by_role("button", name="Create a schedule").click()

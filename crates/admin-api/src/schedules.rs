@@ -53,9 +53,6 @@ pub struct ScheduleView {
     /// Its message; absent without the `consume` grant.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub message: Option<ScheduleMessage>,
-    /// Signs that its timing is not what the caller meant. Only the response that sets it has them.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub warnings: Vec<String>,
 }
 
 /// The message of a schedule, in the form of a batch item.

@@ -1,17 +1,18 @@
-//! Expressions that were written for another scheduler: warnings if they mean something else here, and remedies if they are invalid.
+//! Expressions that were written for another scheduler: remedies for those that are ambiguous or invalid here.
 
 use croner::parser::CronParser;
 use jiff::tz::TimeZoneDatabase;
 
-/// Warns if Vixie cron or Quartz would run a valid expression on other days.
+/// The problem and its remedy, if Vixie cron or Quartz would run a valid expression on other days.
 #[must_use]
-pub fn cron_warning(expression: &str) -> Option<String> {
+pub fn cron_ambiguity(expression: &str) -> Option<String> {
     let [.., day, _, weekday] = expression.split_whitespace().collect::<Vec<_>>()[..] else { return None };
 
     let is_number = |item: &str| item.trim_start_matches('+').starts_with(|first: char| first.is_ascii_digit());
     if day == "?" && weekday.split([',', '-']).any(is_number) {
         return Some(format!(
-            "in the day of week {weekday:?}, 1 is Monday, but Quartz counts from Sunday as 1; use names, such as MON-FRI"
+            "the day of week {weekday:?} is ambiguous, as 1 is Sunday in Quartz and Monday elsewhere; use names, such as MON-FRI, \
+             or write \"*\" for \"?\" to count from Monday"
         ));
     }
 
@@ -19,8 +20,10 @@ pub fn cron_warning(expression: &str) -> Option<String> {
     let matches_either = is_restricted(day) && is_restricted(weekday) && !weekday.starts_with('+');
     (matches_either && (day.starts_with('*') || weekday.starts_with('*'))).then(|| {
         format!(
-            "the schedule occurs if the day of month {day:?} or the day of week {weekday:?} matches, but Vixie cron \
-             requires both; for that, write \"+{weekday}\""
+            "the day of month {day:?} with the day of week {weekday:?} is ambiguous; to require both, as Vixie cron does, write \
+             {day:?} and \"+{weekday}\", and for either, {:?} and {:?}",
+            day.replace('*', "1-31"),
+            weekday.replace('*', "0-7"),
         )
     })
 }

@@ -9,4 +9,4 @@ mod dialects;
 mod horizon;
 
 pub use calendar::{Calendar, CalendarError, DEFAULT_ZONE, Occurrences};
-pub use dialects::cron_warning;
+pub use dialects::cron_ambiguity;

@@ -12,6 +12,7 @@ use crate::expansion::{Expansion, SUBSCHEMA_SIZE};
 use crate::explain;
 use crate::folding::is_costly_to_fold;
 use crate::json::{self, Parsed};
+use crate::lint::check_mistakes;
 use crate::metered::{Budget, Enum, Metered, View};
 use crate::outline::{Outline, anchor_in_id, parse_effective};
 use crate::pattern::{self, Patterns, Width};
@@ -53,13 +54,18 @@ impl Schema {
         .map_err(SchemaError)?
     }
 
-    /// As [`Self::compile`], with a limit that earlier releases lacked, and that a stored schema may therefore exceed.
+    /// As [`Self::compile`], with rules that earlier releases lacked, and that a stored schema may therefore break.
     ///
     /// # Errors
     ///
-    /// Also if its patterns would take too long to compile.
+    /// Also if its patterns would take too long to compile, or if a check is misspelled.
     pub fn compile_new(document: &str) -> Result<Self, SchemaError> {
-        on_large_stack(|| check_folding(&Outline::new(&parse_effective(document)?)?)).map_err(SchemaError)??;
+        let check = || {
+            let root = parse_effective(document)?;
+            let outline = Outline::new(&root)?;
+            check_folding(&outline).and_then(|()| check_mistakes(document, &outline))
+        };
+        on_large_stack(check).map_err(SchemaError)??;
         Self::compile(document)
     }
 

@@ -6,14 +6,14 @@ use std::sync::Arc;
 
 use futures_util::future::join_all;
 use futures_util::{StreamExt as _, stream};
-use mortarmq_admin_api::{Notice, NoticeLevel, WorkerName};
+use mortarmq_admin_api::{Notice, WorkerName};
 use mortarmq_calls::{
     AdminOperation, DeclareTask, Declared, DeclarerRights, Failure, HeartbeatReply, NewDeclaration, ServedTask,
     Settings, WorkerHeartbeat,
 };
 use mortarmq_shard::Catalog;
 use mortarmq_shard::command::Editor;
-use mortarmq_shard::declaration::Declaration;
+use mortarmq_shard::declaration::{Declaration, TASK_SCHEDULE};
 use mortarmq_shard::names::check_name;
 use mortarmq_shard::recurring::Timing;
 use mortarmq_types::{ShardId, TopicIncarnation};
@@ -25,8 +25,7 @@ use crate::access::login::Caller;
 use crate::admin::typed;
 use crate::messages::Message;
 use crate::queue::Queue;
-use crate::schedules::{checked_timing, definition, with_zone};
-use crate::warnings::timing_warning;
+use crate::schedules::{definition, with_zone};
 use crate::work::{OfferedTopics, within_patience};
 
 /// What a worker's code says about its tasks.
@@ -232,13 +231,8 @@ impl Round<'_> {
     }
 
     async fn declare(&self, mut request: DeclareTask) -> Result<Vec<Notice>, Failure> {
-        let mut notices = Vec::new();
         if let Some(NewDeclaration { schedule: Some(schedule), .. }) = &request.declaration {
-            // The search for an occurrence that never comes is too slow for a socket thread, or for the leader's loop.
-            let timing = schedule.timing.clone();
-            let timing = self.queue.schemas.run(move || checked_timing(timing)).await?;
-            let warning = |text| Notice::new(&request.topic, NoticeLevel::Warning, text);
-            notices.extend(timing_warning(&timing).map(warning));
+            self.queue.check_timing(&request.topic, TASK_SCHEDULE, &schedule.timing).await?;
 
             let (listing, values) = (self.queue.listing(&request.topic).await?, vec![schedule.value.clone()]);
             request.schema_version = self.queue.validate_against(&request.topic, &listing, values, false).await?;
@@ -251,7 +245,7 @@ impl Round<'_> {
             match self.queue.run_for_worker(operation.clone(), audit).await.and_then(typed::<Declared>) {
                 // Another worker was first, and has usually left nothing to change.
                 Err(failure) if failure.code == ErrorCode::Backpressure && tries < TRIES_MAX => tries += 1,
-                declared => return Ok([declared?.1.notices, notices].concat()),
+                declared => return Ok(declared?.1.notices),
             }
         }
     }

@@ -57,5 +57,5 @@ pub use replies::resolve_reply_address;
 pub use tasks::{Window, WorkerSelection};
 pub use topics::{NewTopic, TopicChange};
 pub use transactions::{Acks, Transacted};
-pub use warnings::{attempts_warning, backoff_warning, fairness_warning, timing_warning};
+pub use warnings::{attempts_warning, backoff_warning, fairness_warning};
 pub use work::{LeaseChange, Offer, Work, WorkDone};

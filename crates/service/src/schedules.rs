@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 use std::time::{Duration, UNIX_EPOCH};
 
-use mortarmq_calendar::{Calendar, DEFAULT_ZONE};
+use mortarmq_calendar::{Calendar, DEFAULT_ZONE, cron_ambiguity};
 use mortarmq_calls::refusal::{failure, unexpected_response};
 use mortarmq_calls::{
     AdminOperation, Call, CatalogChange, Failure, FromResponse as _, Query, QueryResponse, ScheduleChange,
@@ -42,8 +42,8 @@ impl Queue {
         caller.require(Action::Produce, topic)?;
         check_schedule_name(name)?;
 
-        // The search for an occurrence that never comes is too slow for a socket thread, or for the leader's loop.
-        let timing = self.schemas.run(move || checked_timing(timing)).await?;
+        let timing = with_zone(timing);
+        self.check_timing(topic, name, &timing).await?;
         let definition = &Arc::new(definition(caller, timing, &message)?);
         let editor = &self.editor(caller, topic).await?;
 
@@ -167,6 +167,20 @@ impl Queue {
         Ok(self.change_catalog(change, audit).await?.1)
     }
 
+    /// Refuses a timing that is invalid, that never occurs, or that another scheduler would run on other days.
+    pub(crate) async fn check_timing(&self, topic: &str, name: &str, timing: &Timing) -> Result<(), Failure> {
+        // The search for an occurrence that never comes is too slow for a socket thread, or for the leader's loop.
+        let searched = timing.clone();
+        self.schemas.run(move || check_occurs(&searched)).await?;
+
+        // A stored schedule keeps its meaning, and programs repeat theirs at every start.
+        let Some(ambiguity) = timing.cron.as_deref().and_then(cron_ambiguity) else { return Ok(()) };
+        match self.find_schedule(topic, name).await? {
+            Some(status) if status.stored.definition.timing.cron == timing.cron => Ok(()),
+            _ => Err(invalid(ambiguity)),
+        }
+    }
+
     async fn find_schedule(&self, topic: &str, name: &str) -> Result<Option<ScheduleStatus>, Failure> {
         let start = (topic.to_owned(), name.to_owned());
         let selection = ScheduleSelection { topic: Some(topic.to_owned()), start, limit: 1, ..Default::default() };
@@ -257,12 +271,12 @@ pub(crate) fn hide_messages(caller: &Caller, catalog: &Catalog, schedules: &mut 
     }
 }
 
-pub(crate) fn checked_timing(timing: Timing) -> Result<Timing, Failure> {
+fn check_occurs(timing: &Timing) -> Result<(), Failure> {
     let now_ms = UNIX_EPOCH.elapsed().unwrap_or_default().as_secs() * 1000;
     Calendar::new(timing.cron.as_deref(), timing.time_zone.as_deref(), timing.interval_ms)
         .and_then(|calendar| calendar.first_after(now_ms))
-        .map_err(|error| invalid(error.to_string()))?;
-    Ok(with_zone(timing))
+        .map(drop)
+        .map_err(|error| invalid(error.to_string()))
 }
 
 /// Gives a cron expression the default zone, unless it has one.

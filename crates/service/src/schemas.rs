@@ -125,7 +125,7 @@ impl Queue {
 
     /// Checks that a document compiles. One that does not would reject all the topic's messages.
     pub(crate) async fn check_schema(&self, topic: &str, document: String) -> Result<(), Failure> {
-        // A stored schema may exceed a later limit, and programs repeat theirs at every start.
+        // A stored schema may break a later rule, and programs repeat theirs at every start.
         if self
             .catalog()
             .topic(topic)

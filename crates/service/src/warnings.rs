@@ -5,7 +5,6 @@ use std::collections::BTreeMap;
 use mortarmq_admin_api::{GroupView, TopicView, group_set_command};
 use mortarmq_calls::{Settings, queries};
 use mortarmq_shard::Setting;
-use mortarmq_shard::recurring::Timing;
 use mortarmq_shard::settings::{Preset, Scope, Source};
 
 use crate::queue::Queue;
@@ -86,12 +85,6 @@ pub fn fairness_warning(given: &Settings, current: &Settings, has_priorities: bo
     let key =
         limits.into_iter().find(|key| is_on(given, key)).or(is_ordered.then_some(order)).filter(|_| has_priorities)?;
     Some(format!("this topic has priorities, and {key} applies to each priority of a key separately"))
-}
-
-/// Warns if another scheduler would run a schedule on other days.
-#[must_use]
-pub fn timing_warning(timing: &Timing) -> Option<String> {
-    mortarmq_calendar::cron_warning(timing.cron.as_deref()?)
 }
 
 fn override_warning(topic: &TopicView, group: &GroupView, changed: &[Setting]) -> Option<String> {

@@ -1,7 +1,7 @@
 // The buttons and dialogs that create, change, pause, run and delete a schedule.
 
 import { actionButton, changeDialog, durationField, NAME_HINT, nameIn, nameInput, select } from "../components/form.js";
-import { button, field, warningLines } from "../components/widgets.js";
+import { button, field } from "../components/widgets.js";
 import { request, send, topicPath, unlessMissing } from "../lib/api.js";
 import { h } from "../lib/dom.js";
 import { nameText } from "../lib/names.js";
@@ -76,7 +76,7 @@ async function editDialog(topic, name) {
   changeDialog(`Change schedule ${name}`, fields, "Save", () => save(path));
 }
 
-/** @type {(topic: string, current: Partial<ScheduleView>) => { fields: Child, save: (path: string) => Promise<Child> }} */
+/** @type {(topic: string, current: Partial<ScheduleView>) => { fields: Child, save: (path: string) => Promise<void> }} */
 function editor(topic, current) {
   const kind = select(
     { cron: "By a cron expression", interval: "At an interval" },
@@ -105,15 +105,13 @@ function editor(topic, current) {
   kind.onchange = showTiming;
   showTiming();
 
-  /** @type {(path: string) => Promise<Child>} */
+  /** @type {(path: string) => Promise<void>} */
   const save = async (path) => {
     const times =
       kind.value === "cron"
         ? { cron: cron.value.trim(), time_zone: zone.value.trim() }
         : { interval_ms: interval.ms() };
-    /** @type {ScheduleView} */
-    const { warnings = [] } = await request("PUT", path, { body: { ...times, message: message.read() } });
-    return warnings.length > 0 && ["Saved.", warningLines(warnings)];
+    await request("PUT", path, { body: { ...times, message: message.read() } });
   };
   return { fields: [field("Repeat", kind), timing, message.fields], save };
 }

@@ -5,7 +5,7 @@ use axum::response::IntoResponse as _;
 use bytes::Bytes;
 use mortarmq_admin_api::{ScheduleMessage, SchedulePage, ScheduleView};
 use mortarmq_calls::{ErrorCode, ScheduleList, ScheduleSelection, ScheduleStatus, queries};
-use mortarmq_service::{Message, Publish, timing_warning};
+use mortarmq_service::{Message, Publish};
 use mortarmq_shard::IdempotencyKey;
 use mortarmq_shard::recurring::{Definition, PER_TOPIC_MAX, RecurringError, Timing};
 use mortarmq_types::Partition;
@@ -110,10 +110,8 @@ pub(crate) async fn set_schedule(
     let encoding = Encoding::of(&parameters)?;
     let (timing, message) = body::parse::<SetSchedule<'_>>(body.bytes()?)?.into_parts(body.bytes()?)?;
 
-    let warnings = Vec::from_iter(timing_warning(&timing));
     let (status, existed) = node.queue().set_schedule(&node.caller, &topic, &name, timing, message).await?;
-    let response = ScheduleView { warnings, ..view(status, encoding) };
-    json_with_status(if existed { StatusCode::OK } else { StatusCode::CREATED }, &response)
+    json_with_status(if existed { StatusCode::OK } else { StatusCode::CREATED }, &view(status, encoding))
 }
 
 /// Delete a schedule
@@ -247,7 +245,6 @@ fn view(ScheduleStatus { stored, blocked, last_id }: ScheduleStatus, encoding: E
         paused: stored.is_paused,
         blocked,
         message: message(&stored.definition, encoding),
-        warnings: Vec::new(),
     }
 }
 

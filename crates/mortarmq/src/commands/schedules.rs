@@ -147,10 +147,6 @@ pub(crate) fn run(command: &Command) -> Result<(), Failure> {
         Command::Set(args) => {
             let invalid = |cause| Failure::arguments(cause, "see the examples: mortarmq schedules set --help");
             let spec = spec(args).map_err(invalid)?;
-            if let Some(warning) = spec.warning() {
-                warn(warning);
-            }
-
             let view = spec.set(&Admin::new(&args.admin)?, &args.topic, &args.name)?;
             print(&[view], RowArgs { json: args.json, ..RowArgs::default() })
         }

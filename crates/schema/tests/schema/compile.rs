@@ -171,11 +171,11 @@ fn large_patterns_share_a_budget() {
 fn ignored_keywords_cause_warnings() {
     let warnings = |document: serde_json::Value| mortarmq_schema::warnings(&document.to_string());
     for (document, expected) in [
-        (json!({"require": ["id"]}), "'require' at the root is an unknown keyword"),
-        (json!({"properties": {"a": {"maxlength": 1}}}), "'maxlength' at '/properties/a'"),
-        (json!({"$schema": crate::DRAFT_4, "const": 1}), "'const' at the root"),
+        (json!({"nullable": true}), "'nullable' at the root is an unknown keyword"),
+        (json!({"properties": {"a": {"note": 1}}}), "'note' at '/properties/a'"),
         (json!({"items": {"format": "emial"}}), "'emial' is an unknown format"),
     ] {
+        Schema::compile_new(&document.to_string()).unwrap();
         let found = warnings(document);
         assert!(found.len() == 1 && found[0].contains(expected), "{found:?}");
     }
@@ -186,11 +186,20 @@ fn ignored_keywords_cause_warnings() {
 }
 
 #[test]
-fn repeated_keyword_causes_a_warning() {
-    let document = r#"{"required":["a"],"required":[]}"#;
-
-    assert_eq!(Schema::compile(document).unwrap().validate(b"{}"), Ok(()), "stored schemas must keep compiling");
-    assert!(mortarmq_schema::warnings(document)[0].contains("repeats a member name at byte 18"));
+fn new_schema_cannot_have_a_check_that_is_ignored() {
+    let old_draft = json!({"$schema": crate::DRAFT_4, "const": 1}).to_string();
+    for (document, cause) in [
+        (r#"{"require":["id"]}"#, "'require' at the root would check nothing; write 'required'"),
+        (r#"{"properties":{"a":{"maxlength":1}}}"#, "'maxlength' at '/properties/a'"),
+        (r#"{"items":{"min_length":1}}"#, "write 'minLength'"),
+        (r#"{"tpye":"string"}"#, "write 'type'"),
+        (&old_draft, "name a draft that has it"),
+        (r#"{"required":["a"],"required":[]}"#, "repeats a member name at byte 18"),
+    ] {
+        assert_refused(Schema::compile_new(document).map(drop), cause);
+        assert_eq!(Schema::compile(document).unwrap().validate(b"{}"), Ok(()), "stored schemas must keep compiling");
+    }
+    Schema::compile_new(r#"{"x-require":1,"id":1,"properties":{"require":{},"typ":{}},"const":{"typ":1}}"#).unwrap();
 }
 
 #[test]

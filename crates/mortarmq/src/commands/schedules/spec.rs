@@ -86,11 +86,6 @@ impl Spec {
         Ok(())
     }
 
-    /// Warns if another scheduler would run it on other days.
-    pub(crate) fn warning(&self) -> Option<String> {
-        mortarmq_calendar::cron_warning(self.cron.as_deref()?)
-    }
-
     /// The bytes of the payload.
     pub(crate) fn value(&self) -> Vec<u8> {
         decode("payload", &self.payload, self.payload_encoding).expect("it was normalized")

@@ -43,9 +43,6 @@ pub(super) fn print_for_file(wanted: &Topology, found: &Topology, defaults: &Set
         let old = found.topics.get(name);
         let mut warnings = topic.schema.as_deref().map(schema::warnings).unwrap_or_default();
         warnings.extend(backoffs(topic, old, defaults));
-        for (schedule, spec) in &topic.schedules {
-            warnings.extend(spec.warning().map(|warning| format!("schedule {schedule}: {warning}")));
-        }
 
         if old.is_none() && name.starts_with(DEAD_LETTERS) {
             warnings

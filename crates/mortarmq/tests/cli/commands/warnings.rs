@@ -16,21 +16,18 @@ fn commands_warn_of_mistakes() {
         ("topics purge t", "", ""),
         ("pub t x --timeout 600", "", ""),
         ("topics create d --parent t --delay-ms 5000", "", ""),
-        ("topics create s", "", ""),
-        ("schedules set s a --payload 1 --cron 0\t0\t*/2\t*\tSAT", "", "Vixie cron"),
-        ("topology apply -", "[topics.s.schedules.a]\ncron = '0 9 ? * 2'\npayload = '1'", "schedule a: "),
         ("groups set t/g lease_ms=1m", "", ""),
         ("groups set t/g retry_backoff_max_ms=5s", "", "at most 5000 ms"),
         ("groups set t/g retry_backoff_max_ms=2h", "", ""),
         ("topics set t retry_backoff_base_ms=2h", "", "at most 3600000 ms"),
         ("topics create u --set retry_backoff_base_ms=2 --set retry_backoff_max_ms=1", "", "at most 1 ms"),
         ("topology apply -", "[topics.v.groups.g]\nretry_backoff_base_ms = '2h'", "topic v: group g: retry_backoff"),
-        ("topology apply -", "[topics.v]\nschema = '{\"typ\": 1}'", "topic v: 'typ' at the root"),
+        ("topology apply -", "[topics.v]\nschema = '{\"note\": 1}'", "topic v: 'note' at the root"),
         ("topology apply -", "[topics.v.sqs]\ndead_letter_queue = 'gone'", "gone does not exist"),
         ("schemas set v - --force", "true", ""),
         ("topology export", "", "earlier schema versions (topic v)"),
         ("defaults set retry_backoff_base_ms=2h", "", "at most 3600000 ms"),
-        ("schemas set t -", r#"{"require":["id"]}"#, "'require' at the root"),
+        ("schemas set t -", r#"{"nullable":true}"#, "'nullable' at the root"),
     ] {
         let done = cluster.nodes[0].run_with_stdin(&Vec::from_iter(line.split(' ')), input.as_bytes());
         assert!(done.code == Some(0) && done.stderr.contains(warning), "{line}: {done:?}");
@@ -53,12 +50,13 @@ fn durations_that_would_be_misread_are_refused() {
 }
 
 #[test]
-fn other_cron_dialects_get_a_warning() {
+fn ambiguous_cron_expressions_are_refused() {
     let (_cluster, api) = Cluster::single();
     api.create("t", json!({}));
-    for (cron, warning) in [
-        ("0 0 */2 * SAT", r#"Vixie cron requires both; for that, write "+SAT""#),
-        ("0 0 0 1-7 * */7", r#"write "+*/7""#),
+    for (cron, remedy) in [
+        ("0 0 */2 * SAT", r#"write "*/2" and "+SAT", and for either, "1-31/2" and "SAT""#),
+        ("0 0 0 1-7 * */7", r#"write "1-7" and "+*/7", and for either, "1-7" and "0-7/7""#),
+        ("0 0 0 1-7 * 0-7/7", ""),
         ("0 0 9 ? * 2-6", "Quartz"),
         ("0 9 ? * 6#3", "Quartz"),
         ("0 0 */2 * +SAT", ""),
@@ -70,9 +68,12 @@ fn other_cron_dialects_get_a_warning() {
         ("@daily", ""),
     ] {
         let body = json!({"cron": cron, "message": {"payload": 1}});
-        let response = api.put("/v1/topics/t/schedules/s", body).expect_any(&[200, 201]).json();
-        let found = response["warnings"][0].as_str().unwrap_or_default();
-        assert!(found.contains(warning) && found.is_empty() == warning.is_empty(), "{cron}: {response}");
+        let response = api.put("/v1/topics/t/schedules/s", body);
+        if remedy.is_empty() {
+            response.expect_any(&[200, 201]);
+        } else {
+            response.expect_refused(400, remedy);
+        }
     }
 }
 
@@ -107,9 +108,9 @@ fn responses_warn_of_mistakes() {
     let (_node, api) = Cluster::single();
     let backoff = json!({"retry_backoff_base_ms": 60_000});
     for (method, path, body, warning) in [
-        ("POST", "/v1/topics", &json!({"name": "t", "schema": {"require": ["id"]}}), "'require'"),
+        ("POST", "/v1/topics", &json!({"name": "t", "schema": {"nullable": true}}), "'nullable'"),
         ("POST", "/v1/topics", &json!({"name": "u", "retry_backoff_base_ms": 60_000}), "at most 30000 ms"),
-        ("PATCH", "/v1/topics/u", &json!({"schema": {"typ": "object"}}), "'typ'"),
+        ("PATCH", "/v1/topics/u", &json!({"schema": {"note": "object"}}), "'note'"),
         ("PATCH", "/v1/topics/t", &backoff, "at most 30000 ms"),
         ("PATCH", "/v1/topics/t/groups/default", &backoff, "at most 30000 ms"),
         ("PATCH", "/v1/defaults", &json!({"retry_backoff_max_ms": 500}), "at most 500 ms"),

@@ -177,7 +177,7 @@ fn only_an_admin_forces_a_schema() {
     let admin = &cluster.apis[0];
     let owner = admin.create_user("ada", json!([{"action": "create", "patterns": ["*"]}]));
     let forced = json!({"schema": {"required": ["id"]}, "schema_force": true});
-    owner.create("orders", json!({"schema": {"require": ["id"]}})).patch(forced.clone()).expect(403);
+    owner.create("orders", json!({"schema": {"type": "object"}})).patch(forced.clone()).expect(403);
 
     let orders = admin.topic("orders");
     orders.patch(json!({"schema_force": true})).expect_refused(400, "needs a schema");
