@@ -7,10 +7,13 @@ import { setImmediate as nextTurn, setTimeout as sleep } from "node:timers/promi
 import { setFlagsFromString } from "node:v8";
 import { runInNewContext } from "node:vm";
 
+import { Client } from "mortarmq";
 import { App, JobFailedError, Reject } from "mortarmq/tasks";
 
+import { LeasedJob } from "../dist/tasks/steps/leased.js";
+import { SavedValues } from "../dist/tasks/steps/saved/index.js";
 import { fail, gate, NEEDS_TEMPORAL, newApp, newLogger, newName, proxied, work } from "./support-tasks.js";
-import { broker, client, downUrl, until } from "./support.js";
+import { broker, client, downUrl, serve, until } from "./support.js";
 
 const HOUR_MS = 3_600_000;
 const STRICT = { raiseErrors: true };
@@ -347,6 +350,31 @@ test("a first run reads nothing, and a save is repeated under its number", async
   const ordered = (value, number) => ({ $step: "value", value, order: { number } });
   const second = { values: { b: ordered(2, 1), c: ordered(null, 2) }, advanced: true, number: 2 };
   assert.deepEqual(requests, [first, first, second]);
+});
+
+test("the dispatcher's copy of the waiting saves has the numbers that they are sent with", async (t) => {
+  const answer = gate();
+  const { url, requests } = await serve(t, (_request, _body, response) => answer.then(() => response.end("{}")));
+  let copy = [];
+  const attempt = {
+    fields: { topic: "task", group: "default", receipt_handle: "handle" },
+    task: {},
+    signal: new AbortController().signal,
+    withoutSlot: (wait) => wait,
+    report: ({ writes }) => (copy = writes?.map(({ body }) => JSON.stringify(body)) ?? copy),
+  };
+  const saved = new SavedValues(new LeasedJob(new Client({ urls: url, token: "" }), attempt, {}));
+
+  saved.set("a", 1);
+  const flushed = saved.flush();
+  await until(() => requests.length === 1);
+  saved.set("b", 2);
+  await until(() => copy.length === 2);
+  answer.open();
+  await flushed;
+
+  const sent = ['{"values":{"a":1},"number":1}', '{"values":{"b":2},"number":2}'];
+  assert.deepEqual({ requests, copy }, { requests: sent, copy: sent });
 });
 
 test("large results are settled in small requests, and saved in pages", async (t) => {
