@@ -9,8 +9,9 @@ import type { HttpRequest, HttpResponse } from "../http.js";
 import { Nodes } from "../nodes.js";
 import { Timeout } from "../timeout.js";
 import { WorkerError } from "./arguments.js";
-import { EXIT_MS, FAILURES_MAX, RESTART_PAUSE_MS } from "./pool.js";
+import { FAILURES_MAX, RESTART_PAUSE_MS } from "./pool.js";
 import type { RelayedResponse, Settings } from "./protocol.js";
+import { EXIT_MS } from "./runner-state.js";
 import type { Subprocess } from "./subprocess.js";
 
 export class RelayedNodes extends Nodes {
