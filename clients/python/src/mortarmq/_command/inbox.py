@@ -44,6 +44,8 @@ class Inbox:
 
     def wait(self, timeout: float | None) -> None:
         """Returns after a tick at the latest, because the children may have changed."""
+        # This runs outside the monitor, beside the main thread. It thus reads no child, and leaves that to `collect`.
+        assert not self._ready, "only the settle lane waits here, and it collects after each wait"
         poll = select.poll()
         poll.register(self._wake_reader, select.POLLIN)
         children = {}
