@@ -149,8 +149,8 @@ def test_only_named_groups(client, topic):
 
 
 def test_schema_override(client, topic, caplog):
-    client.update_topic(topic, schema={"type": "object", "requierd": ["id"]})
-    assert "requierd" in caplog.text
+    client.update_topic(topic, schema={"type": "object", "mandatory": ["id"]})
+    assert "mandatory" in caplog.text
 
     corrected = {"type": "object", "required": ["id"]}
     with pytest.raises(InvalidRequestError, match="backward compatible"):

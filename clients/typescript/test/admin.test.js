@@ -147,8 +147,8 @@ test("only named groups", async () => {
 
 test("a schema override", async (t) => {
   const { mock } = t.mock.method(process, "emitWarning", () => {});
-  const topic = await newTopic({ schema: { type: "object", requierd: ["id"] } });
-  assert.match(mock.calls[0].arguments[0], /requierd/);
+  const topic = await newTopic({ schema: { type: "object", mandatory: ["id"] } });
+  assert.match(mock.calls[0].arguments[0], /mandatory/);
 
   const schema = { type: "object", required: ["id"] };
   await assert.rejects(client.updateTopic(topic, { schema }), /backward compatible/);
