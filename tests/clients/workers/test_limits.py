@@ -10,7 +10,7 @@ from .sites import CLIENTS
 # Each has its name in Python, its name in TypeScript, and the factor between their units.
 LIMITS = [
     ("tasks._worker.state:BLOCKED_AFTER", "dispatcher/slots:BLOCKED_MS", 1000),
-    ("tasks._worker.state:BLOCKED_LEASES_MAX", "command/pool:BLOCKED_LEASES_MAX", 1),
+    ("tasks._worker.state:BLOCKED_LEASES_MAX", "command/runner-state:BLOCKED_LEASES_MAX", 1),
     ("tasks._worker.state:STOP_TIMEOUT", "consumer/index:CANCELLATION_MS", 1000),
     ("tasks._worker.dispatcher:_START_TIMEOUT", "dispatcher/protocol:START_WAIT_MS", 1000),
     ("tasks._worker.dispatcher:_WAITING_MAX", "dispatcher/dispatcher:WAITING_MAX", 1),
@@ -18,7 +18,7 @@ LIMITS = [
     ("tasks._worker.lanes:_EARLY_POLLS", "dispatcher/intake:EARLY_POLLS", 1),
     ("tasks._worker.leases:_BATCH_BYTES_MAX", "dispatcher/route:SETTLEMENTS_BYTES_MAX", 1),
     ("_command.child:_HEARTBEAT_INTERVAL", "dispatcher/slots:HEARTBEAT_MS", 1000),
-    ("_command.pool:_BLOCKED_MAX", "command/pool:BLOCK_MAX_MS", 1000),
+    ("_command.pool:_BLOCKED_MAX", "command/runner-state:BLOCKED_MAX_MS", 1000),
     ("_command.pool:_RETIRED_PER_PROCESS", "command/pool:RETIRED_PER_PROCESS", 1),
     ("_command.restarts:FAILURES_MAX", "command/pool:FAILURES_MAX", 1),
     ("_command.supervisor:_START_TIMEOUT_MIN", "command/supervisor:START_MIN_MS", 1000),
