@@ -76,7 +76,7 @@ async function editDialog(topic, name) {
   changeDialog(`Change schedule ${name}`, fields, "Save", () => save(path));
 }
 
-/** @type {(topic: string, current: Partial<ScheduleView>) => { fields: Child, save: (path: string) => Promise<void> }} */
+/** @type {(topic: string, current: Partial<ScheduleView>) => { fields: Child, save: (path: string) => Promise<undefined> }} */
 function editor(topic, current) {
   const kind = select(
     { cron: "By a cron expression", interval: "At an interval" },
@@ -105,7 +105,7 @@ function editor(topic, current) {
   kind.onchange = showTiming;
   showTiming();
 
-  /** @type {(path: string) => Promise<void>} */
+  /** @type {(path: string) => Promise<undefined>} */
   const save = async (path) => {
     const times =
       kind.value === "cron"
