@@ -13,18 +13,20 @@ from contextvars import Context, ContextVar, copy_context
 from dataclasses import dataclass
 
 import flask
+import psycopg
 import pytest
 import sentry_sdk
 from opentelemetry import trace
 from opentelemetry.sdk.trace import TracerProvider
 from opentelemetry.sdk.trace.export import SimpleSpanProcessor
 from opentelemetry.sdk.trace.export.in_memory_span_exporter import InMemorySpanExporter
-from sqlalchemy import NullPool, create_engine
-from sqlalchemy.orm import Session
+from sqlalchemy import NullPool, create_engine, select
+from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
+from sqlalchemy.orm import Session, scoped_session, sessionmaker
 
 from mortarmq import Client, Publish
 from mortarmq.otel import OpenTelemetry
-from mortarmq.tasks import App, Reject, RunningJob, TaskWorker, current_job, provide
+from mortarmq.tasks import App, Reject, RunningJob, TaskWorker, current_job, provide, step
 
 
 def session(job: RunningJob) -> Iterator[str]:
@@ -495,3 +497,141 @@ def test_enqueue_after_the_commit_or_on_purpose_is_sent(app, transaction):
 
     charge.enqueue()
     assert app.drain() == 4
+
+
+ENGINE = create_engine("sqlite://", poolclass=NullPool)
+SQLALCHEMY = {
+    "session": lambda: Session(ENGINE),
+    "scoped_session": lambda: scoped_session(sessionmaker(ENGINE)),
+    "connection": ENGINE.connect,
+}
+DRIVERS = {"sqlite3": lambda: sqlite3.connect(":memory:"), "psycopg": psycopg.connect}
+EXPLICIT = {
+    "isolation_level": lambda: sqlite3.connect(":memory:", isolation_level=None),
+    "sqlite3": lambda: sqlite3.connect(":memory:", autocommit=True),
+    "psycopg": lambda: psycopg.connect(autocommit=True),
+    "session": lambda: Session(ENGINE, autobegin=False),
+}
+
+
+def each(connectors):
+    return pytest.mark.parametrize("connect", connectors.values(), ids=connectors)
+
+
+def providing(connect):
+    def middleware(job):
+        with closing(connect()) as db:
+            yield db
+
+    return middleware
+
+
+def refused():
+    return pytest.raises(RuntimeError, match="first statement.*follow_up.*connection=.*immediate=True")
+
+
+@each(SQLALCHEMY | DRIVERS)
+@pytest.mark.parametrize("is_step", [False, True])
+def test_enqueue_before_a_lazy_begin_is_refused(app, connect, is_step):
+    mail = app.task(lambda number: None, name="mail")
+
+    def charge(db: object = provide(providing(connect))) -> None:
+        with refused():
+            mail.enqueue(0)
+        mail.options(immediate=True).enqueue(1)
+        assert mail.enqueued() == [{"number": 1}]
+
+    app.task((lambda: step.run("charge", charge)) if is_step else charge, name="charge").enqueue()
+    assert app.drain() == 2
+
+
+@each(SQLALCHEMY)
+@pytest.mark.parametrize("end", ["commit", "rollback"])
+def test_enqueue_after_a_lazy_transaction_is_sent(app, connect, end):
+    mail = app.task(lambda: None, name="mail")
+
+    def shared(job):
+        yield db
+
+    @app.task
+    def charge(db: object = provide(shared)) -> None:
+        with refused():
+            mail.enqueue()
+        db.execute(select(1))
+        getattr(db, end)()
+        mail.enqueue()
+
+    with closing(connect()) as db:
+        charge.enqueue()
+        charge.enqueue()
+        assert app.drain() == 4
+
+
+@each(DRIVERS)
+def test_middleware_can_enqueue_after_its_commit(app, connect):
+    mail = app.task(lambda: None, name="mail")
+
+    def connection(job):
+        with closing(connect()) as db:
+            yield db
+            db.commit()
+            mail.enqueue()
+
+    app.task(lambda db=provide(connection): None, name="charge").enqueue()
+    assert app.drain() == 2
+
+
+@each(EXPLICIT)
+def test_enqueue_without_a_lazy_begin_is_sent(app, connect):
+    mail = app.task(lambda: None, name="mail")
+    app.task(lambda db=provide(providing(connect)): mail.enqueue().id, name="charge").enqueue()
+    assert app.drain() == 2
+
+
+def test_commit_in_a_step_allows_only_the_enqueues_of_that_step(app):
+    """A resume skips the commit, and must not be refused where the first run was not."""
+    mail = app.task(lambda: None, name="mail")
+
+    @app.task
+    def charge(db: Session = provide(providing(SQLALCHEMY["session"]))) -> None:
+        def book() -> None:
+            db.commit()
+            mail.enqueue()
+
+        def notify() -> None:
+            with refused():
+                mail.enqueue()
+
+        step.run("book", book)
+        step.run("notify", notify)
+        notify()
+
+    charge.enqueue()
+    assert app.drain() == 2
+
+
+@pytest.mark.parametrize("kind", ["session", "connection", "psycopg"])
+def test_async_enqueue_before_a_lazy_begin_is_refused(app, kind):
+    mail = app.task(lambda: None, name="mail")
+    engine = create_async_engine("postgresql+psycopg://", poolclass=NullPool)
+
+    async def connection(job):
+        others = {"session": AsyncSession(engine), "connection": engine.connect()}
+        async with others.get(kind) or await psycopg.AsyncConnection.connect() as db:
+            yield db
+
+    @app.task
+    async def charge(db: object = provide(connection)) -> None:
+        with refused():
+            await mail.aenqueue()
+        if kind != "psycopg":
+            await db.execute(select(1))
+            await db.commit()
+            await mail.aenqueue()
+
+    async def main():
+        await charge.aenqueue()
+        assert await app.adrain() == (1 if kind == "psycopg" else 2)
+        await app.aclose()
+
+    asyncio.run(main())

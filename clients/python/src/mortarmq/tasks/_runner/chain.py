@@ -7,6 +7,7 @@ from typing import Any, cast
 
 from ..._fork import ExitInChild
 from .._steps.branches import current_branch, own_branch
+from .._steps.lazy_begin import Call
 from .._steps.transactions import Watch
 from .._worker.logs import identify
 from ..middleware import Middleware, RunningJob
@@ -41,7 +42,7 @@ class Chain:
                 watch.add(values.values())
                 _prepare_call(execution)
                 # A process that the function has forked must not leave the middleware, and commit its transaction.
-                with ExitInChild():
+                with ExitInChild(), Call(values.values()):
                     result = self._call_function(execution, self._by_parameter(values))
                 execution.check_result(result)
                 return result
@@ -60,7 +61,7 @@ class Chain:
                 values = {layer.function: await layer.enter_async(stack, job) for layer in self._layers}
                 watch.add(values.values())
                 _prepare_call(execution)
-                with ExitInChild():
+                with ExitInChild(), Call(values.values()):
                     result = await self._await_function(execution, self._by_parameter(values))
                 execution.check_result(result)
                 return result

@@ -20,6 +20,7 @@ from .base import Tentative
 from .cancels import saving_cancel, wait_for_cancel
 from .cursors import check_replay
 from .errors import cannot_restore, class_of, encode_error, restore_error
+from .lazy_begin import Call
 from .open_step import AsyncStep, Ending, OpenStep, inside_run
 from .saved import MISSING
 from .transactions import Watch, check_no_transaction
@@ -177,8 +178,9 @@ async def _call_and_save(
 
 async def call_function(step: OpenStep, call: Callable[..., Any], /, **provided: object) -> Ending:
     try:
-        value = call(**provided)
-        return Ending(await value if isinstance(step, AsyncStep) and inspect.isawaitable(value) else value)
+        with Call(provided.values()):
+            value = call(**provided)
+            return Ending(await value if isinstance(step, AsyncStep) and inspect.isawaitable(value) else value)
     except Exception as error:
         return Ending(error=error)
 

@@ -6,6 +6,7 @@ from contextvars import ContextVar
 from typing import Any
 
 from ...errors import Reject
+from .lazy_begin import current_call
 
 _provided: ContextVar[tuple[object, ...]] = ContextVar("mortarmq_provided", default=())
 _job_provided: ContextVar[tuple[object, ...]] = ContextVar("mortarmq_job_provided", default=())
@@ -24,13 +25,14 @@ class Watch:
         self._is_direct = is_direct
 
     def __enter__(self) -> Watch:
-        self._outer = (_provided.get(), _outer_depths.get(), job_depths.get(), _job_provided.get())
+        self._outer = (_provided.get(), _outer_depths.get(), job_depths.get(), _job_provided.get(), current_call.get())
         if self._is_attempt:
             _provided.set(())
             _outer_depths.set({it: len(it.atomic_blocks) for it in _django_connections()})
             if not self._is_direct:
                 job_depths.set(_outer_depths.get())
                 _job_provided.set(())
+                current_call.set(None)
         return self
 
     def __exit__(self, *exception: object) -> None:
@@ -38,6 +40,7 @@ class Watch:
         _outer_depths.set(self._outer[1])
         job_depths.set(self._outer[2])
         _job_provided.set(self._outer[3])
+        current_call.set(self._outer[4])
 
     def add(self, values: Collection[object]) -> None:
         for variable in (_provided, _job_provided):
