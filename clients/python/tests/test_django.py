@@ -1,5 +1,6 @@
 """The backend for Django's tasks, and `idempotent` on the ORM. With `USES_BACKPORT`, they use `django_tasks`."""
 
+import functools
 import logging
 import os
 import subprocess
@@ -24,9 +25,11 @@ from django.utils.connection import ConnectionProxy
 from django_project.fixtures import *  # noqa: F403
 from django_project.fixtures import errors, outcome
 from harness import until
+from harness.nodes import token, token_entry
 from mortarmq import ConflictError, Reject, Worker
 from mortarmq.django.db import idempotent
 from mortarmq.tasks import TaskWorker
+from mortarmq.testing import Broker
 
 
 def test_result(tasks, queues):
@@ -265,24 +268,37 @@ def test_worker_command_finds_the_tasks(tasks, queues, payments, worker):
     assert (result.return_value, payments.get().amount) == (7, 7)
 
 
-@pytest.mark.parametrize(
-    ("package", "lines", "difference"),
-    [
-        ("other", "", "its settings in the package django_project"),
-        ("django_project", "DATABASES['default']['NAME'] += '.other'", "another database"),
-    ],
-)
-def test_worker_of_a_second_project_is_refused(tasks, queues, tmp_path, package, lines, difference):
-    def run(options):
+@pytest.fixture
+def second(tmp_path):
+    """Runs a program with other settings, and with the names `app`, `tasks` and `transaction`."""
+
+    def run(package, lines, options, code="print(app().drain())"):
         text = f"from django_project.settings import *\n{lines}\nTASKS['default']['OPTIONS'] |= {options}"
         (tmp_path / "second.py").write_text(text)
         # The settings are a module of the package, and outside the repository.
-        program = f"import sys, second; sys.modules['{package}.second'] = second; "
-        program += "from mortarmq.django.tasks import app; print(app().drain())"
+        program = f"import sys, second; sys.modules['{package}.second'] = second\n"
+        program += "from mortarmq.django.tasks import app; app()\n"
+        program += f"from django.db import transaction; from django_project import tasks\n{code}"
         variables = {"DJANGO_SETTINGS_MODULE": f"{package}.second", "PYTHONPATH": os.pathsep.join(sys.path)}
         command = [sys.executable, "-B", "-c", program]
         return subprocess.run(command, cwd=tmp_path, env=os.environ | variables, capture_output=True, text=True)
 
+    return run
+
+
+OTHER_DATABASE = "DATABASES['default']['NAME'] += '.other'"
+other_projects = pytest.mark.parametrize(
+    ("package", "lines", "difference"),
+    [
+        ("other", "", "its settings in the package django_project"),
+        ("django_project", OTHER_DATABASE, "another database"),
+    ],
+)
+
+
+@other_projects
+def test_worker_of_a_second_project_is_refused(tasks, queues, second, package, lines, difference):
+    run = functools.partial(second, package, lines)
     queues.drain()
     result = tasks.echo.enqueue(1)
     refusal = run({}).stderr
@@ -294,17 +310,83 @@ def test_worker_of_a_second_project_is_refused(tasks, queues, tmp_path, package,
     assert tasks.echo.get_result(result.id).return_value == 1
 
 
+@other_projects
+def test_producer_of_a_second_project_is_refused(tasks, configure, second, package, lines, difference):
+    # With this prefix, the worker would run a job of any project.
+    queues = configure(topic_prefix="django.")
+    queues.drain()
+    refusal = second(package, lines, {}, "tasks.echo.enqueue(1)").stderr
+    assert f"the topic django.mail belongs to a Django project with {difference}" in refusal
+    assert queues.drain() == 0
+
+
+def test_producer_needs_only_the_grant_produce(tasks, second):
+    with Broker(tokens=[token_entry("admin", admin=[]), token_entry("web", produce=["*"])]) as broker:
+        worker = {"urls": broker.url, "token": token("admin")}
+        web = {"urls": broker.url, "token": token("web")}
+        assert second("django_project", "", worker).stdout == "0\n"
+        assert "belongs to a Django project" in second("other", "", web, "tasks.echo.enqueue(1)").stderr
+        assert second("django_project", "", web, "tasks.echo.enqueue(1)").returncode == 0
+        assert second("django_project", "", worker).stdout == "1\n"
+
+
+def test_rows_of_a_second_project_wait_for_its_prefix(tasks, queues, second):
+    run = functools.partial(second, "other", "DATABASES['default']['NAME'] = 'other.db'")
+    queues.drain()
+    migrate = "from django.core.management import call_command; call_command('migrate', 'mortarmq', verbosity=0)"
+    view = run({}, f"{migrate}\nwith transaction.atomic(): print(tasks.echo.enqueue(7).id)")
+    assert (view.returncode, queues.drain()) == (0, 0)
+    assert '"topic_prefix": "other."' in view.stderr
+
+    code = f"result = tasks.echo.get_result({view.stdout.strip()!r}); job = tasks.echo.get_backend().job(result.id)"
+    later = run({"topic_prefix": "other."}, f"{code}; print(result.status, app().drain(), job.result(0))")
+    assert later.stdout == "READY 1 7\n", later.stderr
+
+
+@other_projects
+def test_job_from_before_the_first_worker_is_rejected(tasks, configure, signals, second, package, lines, difference):
+    job_id = second(package, lines, {}, "print(tasks.echo.enqueue(1).id)").stdout.strip()
+    queues = configure()
+    queues.drain(raise_errors=False)
+    job = queues.job(job_id).status()
+    assert (job["state_name"], job["attempts"], signals) == ("dead", 1, [])
+    assert '"topic_prefix": "django."' in job["last_error"]
+
+    # The project has only been renamed.
+    shared = configure(topic_prefix="django.")
+    shared.job(job_id).retry()
+    shared.drain()
+    assert shared.job(job_id).result(0) == 1
+
+
+@pytest.mark.parametrize(
+    ("package", "lines", "options"),
+    [
+        ("django_project", "", {}),
+        ("django_project", "DATABASES['default']['NAME'] = os.path.relpath(DATABASES['default']['NAME'])", {}),
+        ("other", OTHER_DATABASE, {"topic_prefix": "django."}),
+    ],
+)
+def test_producer_with_other_settings_shares_the_topics(tasks, queues, second, package, lines, options):
+    queues.drain()
+    job_id = second(package, lines, options, "print(tasks.echo.enqueue(1).id)").stdout.strip()
+    queues.drain()
+    assert tasks.echo.get_result(job_id).return_value == 1
+
+
 @pytest.mark.parametrize("first", [{}, {"topic_prefix": "production."}])
 def test_periodic_task_of_another_prefix_is_refused(configure, first):
     own = configure(**first)
     job = own.task(lambda: "own", name="cleanup").options(delay=3600).enqueue()
     other = configure(topic_prefix="staging.")
-    other.task(lambda: "other", name="cleanup")
+    cleanup = other.task(lambda: "other", name="cleanup")
 
     try:
         own.drain()
         with pytest.raises(ConflictError, match="the topic cleanup belongs to another Django project"):
             other.drain(skip_delays=True)
+        with pytest.raises(ConflictError, match="the topic cleanup belongs to another Django project"):
+            cleanup.enqueue()
         # A worker may have no grant on the tasks that it does not serve.
         worker = TaskWorker(other, tasks=["staging.default"])
         worker.stop()

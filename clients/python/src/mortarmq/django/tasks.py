@@ -114,6 +114,9 @@ class Backend(BaseTaskBackend):
         self._app, self._queues = _shared.get(configuration) or _shared.setdefault(configuration, self._create_app())
         self._queue_names = {queue.name: name for name, queue in self._queues.items()}
         """By topic."""
+        # Projects with the same `topic_prefix` have asked to share their jobs.
+        name = self._app._registry.declared_name or ""
+        self._project_headers = {} if "topic_prefix" in self.options else _project.headers_of(name)
 
     def validate_task(self, task: base.Task[..., Any]) -> None:
         super().validate_task(task)
@@ -193,18 +196,21 @@ class Backend(BaseTaskBackend):
 
         app = App(Client(**connection) if connection else None, name=None)
         app._registry.backend = self.alias
-        queues = {queue: self._add_queue(app, queue, settings) for queue in sorted(self.queues)}
-
         name = app._registry.declared_name = _project.app_name(self.alias, self._prefix)
-        topics = [it.name for it in queues.values()]
-        app._registry.check_worker = functools.partial(
+        topics = [self._prefix + queue for queue in self.queues]
+        app._registry.check_topics = functools.partial(
             _project.check_topics, name, topics, has_prefix="topic_prefix" in self.options
         )
+
+        queues = {queue: self._add_queue(app, queue, settings) for queue in sorted(self.queues)}
+        # The rows of a project that was refused on the default topics must follow it to its own.
+        app._registry.former_topics = {_project.DEFAULT_PREFIX + queue: it.name for queue, it in queues.items()}
         return app, queues
 
     def _add_queue(self, app: App, queue: str, settings: dict[str, Any]) -> _Queue:
         def run(task: str, args: list[Any], kwargs: dict[str, Any]) -> object:
             job = current_job()
+            _project.check_job(self._project_headers, job.headers)
             if job.id and _django.is_row_id(result_id := job.headers.get(_result_ids.HEADER, "")):
                 _django.rows().remember(result_id, job.id)
             return _attempts.run(type(self), app.client, self._result_of(job.topic, job))
@@ -234,6 +240,8 @@ class Backend(BaseTaskBackend):
         trace = self._app.client.trace(job["topic"], job["partition"], job["sequence"])
         if not (message := _results.stored_call(self._app.client, job, trace)):
             return None
+        if _project.is_foreign(self._project_headers, message.headers):
+            return None
 
         result = self._result_of(job["topic"], message)
         _results.update(result, id=message.headers.get(_result_ids.HEADER, job["id"]))
@@ -241,19 +249,20 @@ class Backend(BaseTaskBackend):
         return result
 
     def _unsent_result(self, row: Any) -> base.TaskResult[..., Any] | None:
-        if row.topic not in self._queue_names:
+        topic = row.topic if row.topic in self._queue_names else self._app._registry.former_topics.get(row.topic)
+        if topic is None:
             return None
 
         fields = json.loads(row.message)
         value = encode_json(fields["payload"]).encode()
-        result = self._result_of(row.topic, Message(value, headers=fields["headers"], priority=fields["priority"]))
+        result = self._result_of(topic, Message(value, headers=fields["headers"], priority=fields["priority"]))
         if row.error:
             _results.update(result, status=FAILED)
             _results.set_error(result, f"InvalidRequestError: {row.error}")
         return result
 
     def _message_of(self, task: base.Task[..., Any], call: Mapping[str, object]) -> Message:
-        headers = {_results.ENQUEUED_AT: str(int(time.time() * 1000))}
+        headers = {_results.ENQUEUED_AT: str(int(time.time() * 1000))} | self._project_headers
         if task.run_after:
             headers[_results.RUN_AFTER] = task.run_after.isoformat()
 

@@ -9,6 +9,7 @@ from zoneinfo import ZoneInfo
 
 from .._consumer.handler import DECLARE_TASK
 from .._durations import Duration, milliseconds, seconds
+from .._operations import Operation
 from .._signatures import signature_of
 from ..message import TOPIC_NAME
 from ._codec import Codec
@@ -77,6 +78,8 @@ class Definition:
         """The settings of its topic that the options name."""
         self.topic_max_priority: int | None = None
         """`None` until this process has seen the topic. Only saves requests, since a topic can be deleted."""
+        self.check_topics: Callable[[list[str]], Operation[None]] | None = None
+        """The app's `Registry.check_topics`."""
         self.has_warned_of_key = False
         self.dead_handlers: list[Callable[..., object]] = []
         self.announce_end: Callable[[str, int], None] | None = None

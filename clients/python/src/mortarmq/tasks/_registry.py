@@ -29,8 +29,10 @@ class Registry:
         """The alias in Django's `TASKS`, if this is the app of a backend."""
         self.declared_name = name
         """The app's name in the broker. A backend of Django has one that does not prefix its tasks."""
-        self.check_worker: Callable[[list[str]], Operation[None]] | None = None
-        """Gets the tasks that a worker serves, and can refuse it before it changes anything."""
+        self.check_topics: Callable[[list[str]], Operation[None]] | None = None
+        """Gets the tasks of a worker or of a first enqueue, and can refuse either before it changes anything."""
+        self.former_topics: dict[str, str] = {}
+        """The task that takes the unsent jobs of each topic that a backend of Django has left for a prefix."""
         self.is_local_only = is_local_only
         self.definitions: dict[str, Definition] = {}
         self.middleware: list[Middleware] = []

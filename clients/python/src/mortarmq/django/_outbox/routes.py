@@ -30,7 +30,12 @@ def add(registry: Registry, task: Definition) -> None:
 def known() -> dict[tuple[str, str], Route]:
     """By backend and topic."""
     tasks = (Route(registry, task) for registry in Registry.all() for task in list(registry.definitions.values()))
-    return {(it.registry.backend, it.task.name): it for it in tasks} | _used
+    former = {
+        (registry.backend, topic): Route(registry, registry.definitions[name])
+        for registry in Registry.all()
+        for topic, name in registry.former_topics.items()
+    }
+    return former | {(it.registry.backend, it.task.name): it for it in tasks} | _used
 
 
 def _urls(registry: Registry) -> set[str] | None:

@@ -94,7 +94,7 @@ class Runner:
 
     def prepare_topics(self) -> None:
         """Creates the missing topics of its tasks, and checks the others."""
-        if check := self._registry.check_worker:
+        if check := self._registry.check_topics:
             self._client._run(check(list(self._tasks)))
         for task in self._tasks.values():
             self._client._run(prepare_for_worker(task))
