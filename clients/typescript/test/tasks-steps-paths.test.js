@@ -374,6 +374,7 @@ test("the transactions of other libraries are told from their pools", async () =
     [{ isTransaction: false }, { isTransaction: true }],
     [{ $executeRaw: method, $connect: method }, { $executeRaw: method }],
     [{ transaction: method }, { rollback: method, nestedIndex: 0 }],
+    [{ $client: { query: method } }, { $client: { query: method, connectionParameters: {} } }],
     [{ sequelize: {} }, { rollback: method, sequelize: {} }],
     [Object.assign(() => {}, { unsafe: method }), Object.assign(() => {}, { unsafe: method, savepoint: method })],
   ]) {

@@ -27,6 +27,8 @@ function isTransaction(value: unknown): boolean {
   if ("isTransaction" in db) return db.isTransaction === true;
   // Prisma.
   if ("$executeRaw" in db) return db.$connect === undefined;
+  // Drizzle can wrap a connection that is in a transaction.
+  if ("$client" in db && isTransaction(db.$client)) return true;
   return MEMBERS.some((names) => names.every((name) => name in db));
 }
 
