@@ -3,6 +3,7 @@
 import functools
 import logging
 import os
+import sqlite3
 import subprocess
 import sys
 import textwrap
@@ -16,6 +17,7 @@ from importlib import import_module
 from ipaddress import IPv4Address
 
 import pytest
+from asgiref.sync import async_to_sync
 from django.core.exceptions import ImproperlyConfigured
 from django.core.management import call_command
 from django.db import DatabaseError, connections, transaction
@@ -28,7 +30,7 @@ from harness import until
 from harness.nodes import token, token_entry
 from mortarmq import ConflictError, Reject, Worker
 from mortarmq.django.db import idempotent
-from mortarmq.tasks import TaskWorker
+from mortarmq.tasks import TaskWorker, provide
 from mortarmq.testing import Broker
 
 
@@ -357,6 +359,60 @@ def test_job_from_before_the_first_worker_is_rejected(tasks, configure, signals,
     shared.job(job_id).retry()
     shared.drain()
     assert shared.job(job_id).result(0) == 1
+
+
+@pytest.mark.parametrize(
+    ("producer", "worker", "is_run"),
+    [
+        (None, None, False),
+        ("other.", None, False),
+        (None, "own.", False),
+        ("other.", "own.", False),
+        ("own.", "own.", True),
+        (None, "django.", True),
+    ],
+)
+def test_job_of_an_app_task_names_its_project(configure, second, monkeypatch, producer, worker, is_run):
+    def options(prefix):
+        return {"topic_prefix": prefix} if prefix else {}
+
+    code = "print(app().task(lambda: None, name='cleanup').enqueue().id)"
+    job_id = second("other", "", options(producer), code).stdout.strip()
+    own, calls = configure(**options(worker)), []
+    monkeypatch.setattr(own._registry, "middleware", [])
+    monkeypatch.setattr(own._registry, "definitions", dict(own._registry.definitions))
+    own.task(lambda: calls.append("task"), name="cleanup").on_dead(lambda job: calls.append("on_dead"))
+
+    @own.middleware
+    def note(job):
+        calls.append("middleware")
+        yield
+
+    own.drain(raise_errors=False)
+    job = own.job(job_id).status()
+    assert (job["state_name"], calls) == (("done", ["middleware", "task"]) if is_run else ("dead", []))
+    assert is_run or "another Django project" in job["last_error"]
+
+
+@pytest.mark.parametrize("statement", ["BEGIN", "SELECT 1"])
+def test_enqueue_under_a_provided_connection_is_refused(tasks, queues, monkeypatch, statement):
+    def connection(job):
+        with closing(sqlite3.connect(":memory:")) as db:
+            db.execute(statement)
+            yield db
+
+    monkeypatch.setattr(queues._registry, "definitions", dict(queues._registry.definitions))
+
+    @queues.task
+    def charge(db: object = provide(connection)) -> None:
+        for enqueue in (tasks.echo.enqueue, async_to_sync(tasks.echo.aenqueue)):
+            with pytest.raises(RuntimeError, match="would run even after its rollback.*transaction.atomic"):
+                enqueue(1)
+        with transaction.atomic():
+            tasks.echo.enqueue(2)
+
+    charge.enqueue()
+    assert queues.drain() == 2
 
 
 @pytest.mark.parametrize(

@@ -22,7 +22,7 @@ from opentelemetry.sdk.trace.export import SimpleSpanProcessor
 from opentelemetry.sdk.trace.export.in_memory_span_exporter import InMemorySpanExporter
 from sqlalchemy import NullPool, create_engine, select
 from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
-from sqlalchemy.orm import Session, scoped_session, sessionmaker
+from sqlalchemy.orm import DeclarativeBase, Mapped, Session, mapped_column, scoped_session, sessionmaker
 
 from mortarmq import Client, Publish
 from mortarmq.otel import OpenTelemetry
@@ -635,3 +635,45 @@ def test_async_enqueue_before_a_lazy_begin_is_refused(app, kind):
         await app.aclose()
 
     asyncio.run(main())
+
+
+def test_provided_model_is_no_transaction(app):
+    class Model(DeclarativeBase):
+        pass
+
+    class User(Model):
+        __tablename__ = "users"
+        id: Mapped[int] = mapped_column(primary_key=True)
+        is_active: Mapped[bool]
+
+    def current_user(job):
+        yield User(is_active=True)
+
+    mail = app.task(lambda: None, name="mail")
+    app.task(lambda user=provide(current_user): step.run("mail", lambda: mail.enqueue().id), name="greet").enqueue()
+    assert app.drain() == 2
+
+
+@pytest.mark.parametrize("kind", ["session", "connection"])
+def test_provided_transaction_object_is_seen(app, kind):
+    def transaction(job):
+        with SQLALCHEMY[kind]() as db, db.begin() as begun:
+            yield begun
+
+    mail = app.task(lambda: None, name="mail")
+    app.task(lambda db=provide(transaction): mail.enqueue(), name="charge").enqueue()
+    with pytest.raises(RuntimeError, match="has a transaction open"):
+        app.drain()
+
+
+@pytest.mark.parametrize("statement", ["BEGIN", "SELECT 1"])
+def test_connection_in_a_provided_tuple_is_seen(app, statement):
+    def connection(job):
+        with closing(sqlite3.connect(":memory:")) as db:
+            db.execute(statement)
+            yield db, "anna"
+
+    mail = app.task(lambda: None, name="mail")
+    app.task(lambda both=provide(connection): mail.enqueue().id, name="charge").enqueue()
+    with pytest.raises(RuntimeError, match="would run even after its rollback"):
+        app.drain()

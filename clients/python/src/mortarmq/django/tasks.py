@@ -7,7 +7,6 @@
 priorities order the jobs of different tasks.
 """
 
-import functools
 import json
 import time
 from collections.abc import Mapping
@@ -26,8 +25,9 @@ from .._operations.jobs import ENDED
 from .._retry import encode_json
 from ..client import Client
 from ..errors import InvalidRequestError, NotFoundError
-from ..message import Message, Outgoing
+from ..message import Message
 from ..tasks import App, Job, Task, _django, current_job
+from ..tasks._steps.transactions import check_enqueue
 from ..tasks.task import Enqueuer
 from . import _attempts, _declared, _project, _result_ids, _results, _transactions
 from ._framework import (
@@ -55,6 +55,7 @@ _TASK_OPTIONS = (
 _KEY_OPTIONS = ("fair", "max_leases_per_key", "key_interval", "unique", "debounce")
 _OPTIONS = (*_CLIENT_OPTIONS, *_TASK_OPTIONS, "topic_prefix", "imports", "database")
 _DATABASE_OPTION = '`"database": {!r}` in the OPTIONS of TASKS'
+_ENQUEUE_REMEDY = "enqueue it after the commit, or inside Django's `transaction.atomic()` to send it anyway"
 _REMOVED_OPTIONS = ("on_commit", "outbox", "outbox_table")
 
 type _Queue = Task[[str, list[Any], dict[str, Any]], object]
@@ -114,9 +115,6 @@ class Backend(BaseTaskBackend):
         self._app, self._queues = _shared.get(configuration) or _shared.setdefault(configuration, self._create_app())
         self._queue_names = {queue.name: name for name, queue in self._queues.items()}
         """By topic."""
-        # Projects with the same `topic_prefix` have asked to share their jobs.
-        name = self._app._registry.declared_name or ""
-        self._project_headers = {} if "topic_prefix" in self.options else _project.headers_of(name)
 
     def validate_task(self, task: base.Task[..., Any]) -> None:
         super().validate_task(task)
@@ -135,14 +133,14 @@ class Backend(BaseTaskBackend):
         call = _call_of(task, args, kwargs)
         message = self._message_of(task, call)
         queue = self._queues[task.queue_name]
+        enqueuer = Enqueuer[..., object](queue._registry, queue._definition, _options_of(task, message))
 
         if connection := _transactions.choose(self._database, _DATABASE_OPTION):
             rows = _django.rows()
             message.id = message.headers[_result_ids.HEADER] = rows.new_id(connection.alias)
-            outgoing = Outgoing(call, **_options_of(task, message))
-            rows.insert(connection, queue._registry, queue._definition, [message.id], [outgoing])
+            rows.insert(connection, queue._registry, queue._definition, [message.id], enqueuer._messages([call]))
         else:
-            enqueuer = Enqueuer[..., object](queue._registry, queue._definition, _options_of(task, message))
+            check_enqueue(task.module_path, _ENQUEUE_REMEDY)
             message.id = self._app.client._run(enqueuer._enqueue(call)).id
 
         result = _results.new_result(task, self.alias, message)
@@ -196,11 +194,8 @@ class Backend(BaseTaskBackend):
 
         app = App(Client(**connection) if connection else None, name=None)
         app._registry.backend = self.alias
-        name = app._registry.declared_name = _project.app_name(self.alias, self._prefix)
-        topics = [self._prefix + queue for queue in self.queues]
-        app._registry.check_topics = functools.partial(
-            _project.check_topics, name, topics, has_prefix="topic_prefix" in self.options
-        )
+        app._registry.project = _project.Project(self.alias, self.options.get("topic_prefix"), self.queues)
+        app._registry.declared_name = app._registry.project.app_name
 
         queues = {queue: self._add_queue(app, queue, settings) for queue in sorted(self.queues)}
         # The rows of a project that was refused on the default topics must follow it to its own.
@@ -210,7 +205,6 @@ class Backend(BaseTaskBackend):
     def _add_queue(self, app: App, queue: str, settings: dict[str, Any]) -> _Queue:
         def run(task: str, args: list[Any], kwargs: dict[str, Any]) -> object:
             job = current_job()
-            _project.check_job(self._project_headers, job.headers)
             if job.id and _django.is_row_id(result_id := job.headers.get(_result_ids.HEADER, "")):
                 _django.rows().remember(result_id, job.id)
             return _attempts.run(type(self), app.client, self._result_of(job.topic, job))
@@ -240,7 +234,7 @@ class Backend(BaseTaskBackend):
         trace = self._app.client.trace(job["topic"], job["partition"], job["sequence"])
         if not (message := _results.stored_call(self._app.client, job, trace)):
             return None
-        if _project.is_foreign(self._project_headers, message.headers):
+        if (project := self._app._registry.project) and project.is_foreign(job["topic"], message.headers):
             return None
 
         result = self._result_of(job["topic"], message)
@@ -262,7 +256,7 @@ class Backend(BaseTaskBackend):
         return result
 
     def _message_of(self, task: base.Task[..., Any], call: Mapping[str, object]) -> Message:
-        headers = {_results.ENQUEUED_AT: str(int(time.time() * 1000))} | self._project_headers
+        headers = {_results.ENQUEUED_AT: str(int(time.time() * 1000))}
         if task.run_after:
             headers[_results.RUN_AFTER] = task.run_after.isoformat()
 

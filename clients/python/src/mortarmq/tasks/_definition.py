@@ -4,17 +4,19 @@ import functools
 import inspect
 import math
 from collections.abc import Callable, Mapping
-from typing import Any, TypedDict
+from typing import TYPE_CHECKING, Any, TypedDict
 from zoneinfo import ZoneInfo
 
 from .._consumer.handler import DECLARE_TASK
 from .._durations import Duration, milliseconds, seconds
-from .._operations import Operation
 from .._signatures import signature_of
 from ..message import TOPIC_NAME
 from ._codec import Codec
 from ._key import derive_key
 from .middleware import provided_parameters
+
+if TYPE_CHECKING:
+    from ..django._project import Project
 
 GROUP = "default"
 """The consumer group of every task."""
@@ -78,8 +80,8 @@ class Definition:
         """The settings of its topic that the options name."""
         self.topic_max_priority: int | None = None
         """`None` until this process has seen the topic. Only saves requests, since a topic can be deleted."""
-        self.check_topics: Callable[[list[str]], Operation[None]] | None = None
-        """The app's `Registry.check_topics`."""
+        self.project: Project | None = None
+        """The app's `Registry.project`."""
         self.has_warned_of_key = False
         self.dead_handlers: list[Callable[..., object]] = []
         self.announce_end: Callable[[str, int], None] | None = None

@@ -3,15 +3,18 @@
 import os
 import threading
 from collections.abc import Callable, Collection
+from typing import TYPE_CHECKING
 from weakref import WeakValueDictionary
 
 from .. import _test_brokers
-from .._operations import Operation
 from ..client import AsyncClient, Client
 from ._definition import Definition
 from ._results import close_results
 from ._successors import Successors
 from .middleware import Middleware
+
+if TYPE_CHECKING:
+    from ..django._project import Project
 
 _VARIABLES = ("MORTARMQ_URL", "MORTARMQ_TOKEN", "MORTARMQ_TLS_CA")
 _registries: WeakValueDictionary[object, Registry] = WeakValueDictionary()
@@ -29,8 +32,8 @@ class Registry:
         """The alias in Django's `TASKS`, if this is the app of a backend."""
         self.declared_name = name
         """The app's name in the broker. A backend of Django has one that does not prefix its tasks."""
-        self.check_topics: Callable[[list[str]], Operation[None]] | None = None
-        """Gets the tasks of a worker or of a first enqueue, and can refuse either before it changes anything."""
+        self.project: Project | None = None
+        """Keeps other projects out of its topics and jobs, if this is the app of a backend."""
         self.former_topics: dict[str, str] = {}
         """The task that takes the unsent jobs of each topic that a backend of Django has left for a prefix."""
         self.is_local_only = is_local_only

@@ -36,8 +36,8 @@ def ensure_topic(task: Definition, priority: int = 0) -> Operation[views.Topic]:
 def prepare_for_jobs(task: Definition, priority: int) -> Operation[None]:
     """Comes before jobs are stored. It sends requests only for the first job that needs them."""
     if task.topic_max_priority is None or priority > task.topic_max_priority:
-        if task.check_topics:
-            yield from task.check_topics([task.name])
+        if task.project:
+            yield from task.project.check_topics([task.name])
         yield from ensure_topic(task, priority)
 
 

@@ -98,7 +98,7 @@ class App:
             raise TypeError("the options of a task are keywords, as in `@app.task(name=...)`")
 
         definition = Definition(function, options, self.name)
-        definition.check_topics = self._registry.check_topics
+        definition.project = self._registry.project
         if self._registry.definitions.setdefault(definition.name, definition) is not definition:
             raise ValueError(f"the app already has a task named {definition.name}; pass another `name`")
         return (AsyncTask if definition.is_async else Task)(self._registry, definition)

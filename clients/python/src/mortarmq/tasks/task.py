@@ -21,9 +21,8 @@ from ._follow_ups import publish_options
 from ._registry import Registry
 from ._runner.execution import current_execution
 from ._steps.inline import call_directly
-from ._steps.lazy_begin import may_begin_transaction
 from ._steps.open_step import inside_run
-from ._steps.transactions import has_provided_transaction
+from ._steps.transactions import check_enqueue
 from ._topic import prepare_for_jobs, store
 from .job import Job
 from .listing import DeadJob, ListedJob, allow_missing_topic, arguments_in_order
@@ -39,10 +38,7 @@ R = TypeVar("R", covariant=True)
 
 _NO_CONNECTION = sentinel("_NO_CONNECTION")
 """The default, so that `connection=None` fails instead of enqueuing outside the transaction."""
-_IN_TRANSACTION = "this job's middleware has a transaction open"
-_BEFORE_TRANSACTION = "this job's middleware provides a connection that begins a transaction at its first statement"
-_OUTLASTS_ROLLBACK = (
-    "the new job would run even after its rollback; "
+_ENQUEUE_REMEDY = (
     "use `follow_up`, or `options(connection=db)` with an outbox, or `options(immediate=True)` to send it anyway"
 )
 
@@ -237,10 +233,8 @@ class Enqueuer(Generic[P, R]):  # noqa: UP046
             return outgoing
 
         ids = _django.store(self._registry, self._definition, self._options.get("database"), messages)
-        if not ids and has_provided_transaction():
-            raise RuntimeError(f"{self.name}: {_IN_TRANSACTION}, and {_OUTLASTS_ROLLBACK}")
-        if not ids and may_begin_transaction():
-            raise RuntimeError(f"{self.name}: {_BEFORE_TRANSACTION}, and {_OUTLASTS_ROLLBACK}")
+        if not ids:
+            check_enqueue(self.name, _ENQUEUE_REMEDY)
         return [Job(job_id, self._registry) for job_id in ids]
 
     async def _ainsert(self, payloads: Sequence[Mapping[str, object]], is_batch: bool) -> list[Job[R]]:
@@ -402,6 +396,9 @@ def _job_options(task: Definition, given: Mapping[str, Any], payload: Mapping[st
     """Adds the key, the delay and the headers that the task implies."""
     if problem := task.missing_key(given.get("key")):
         raise TypeError(problem)
+    if task.project:
+        given = {**given, "headers": {**given.get("headers", {}), **task.project.headers(task.name)}}
+
     key = given.get("key") or task.derived_key(payload)
     if key is None:
         return given

@@ -38,13 +38,20 @@ class TaskRoutine:
         self._chain = Chain(self._invoke, middleware, task.provided)
 
     def call(self, execution: Execution) -> object:
+        self._check_project(execution)
         return self._chain.call(execution)
 
     async def call_async(self, execution: Execution) -> object:
+        self._check_project(execution)
         return await self._chain.call_async(execution)
 
     def encode_result(self, result: object) -> object:
         return self._task.codec.encode_result(result)
+
+    def _check_project(self, execution: Execution) -> None:
+        """Comes before the middleware, which could act on a foreign job's arguments, or swallow its rejection."""
+        if project := self._task.project:
+            project.check_job(self._task.name, execution.message.headers)
 
     def _invoke(self, execution: Execution, provided: Mapping[str, object]) -> Any:
         return self._task.function(**self._task.codec.decode_arguments(execution.message.json()), **provided)
@@ -64,6 +71,7 @@ class DeadRoutine:
         self.functions: Sequence[object] = functions
         self.handlers = [_DeadHandler(it, task, registry, tracing) for it in functions]
         self.info = TaskInfo(DEAD_LETTERS + task.name, task.timeout, any(it.is_async for it in self.handlers))
+        self._task = task
         self._announces = task.announce_end is not None
         # A postponement repeats the first attempt.
         self._log_death_once = functools.lru_cache(_LOGGED_MAX)(functools.partial(_log_death, task))
@@ -95,6 +103,8 @@ class DeadRoutine:
         death = execution.fields.get("dead_letter", {})
         # A message that has died in another group of the topic is no job of the task.
         if death.get("group") != GROUP:
+            return []
+        if (project := self._task.project) and project.is_foreign(self._task.name, execution.message.headers):
             return []
 
         if death["reason"] in UNSEEN_CAUSES and execution.message.attempt == 1:

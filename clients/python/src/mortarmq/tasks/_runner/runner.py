@@ -94,8 +94,8 @@ class Runner:
 
     def prepare_topics(self) -> None:
         """Creates the missing topics of its tasks, and checks the others."""
-        if check := self._registry.check_topics:
-            self._client._run(check(list(self._tasks)))
+        if project := self._registry.project:
+            self._client._run(project.check_topics(self._tasks))
         for task in self._tasks.values():
             self._client._run(prepare_for_worker(task))
 

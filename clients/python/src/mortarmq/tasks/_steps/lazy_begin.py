@@ -22,7 +22,7 @@ class Call:
 
     def __init__(self, provided: Iterable[object]) -> None:
         self._outer = current_call.get()
-        self.lazy: list[object] = [*(self._outer.lazy if self._outer else ()), *filter(_watch, provided)]
+        self.lazy: list[object] = [*(self._outer.lazy if self._outer else ()), *filter(_watch, unpack(provided))]
         self.ended: WeakSet[object] = WeakSet()
         """The sessions and connections of SQLAlchemy whose transaction this call has ended."""
 
@@ -41,12 +41,22 @@ def may_begin_transaction() -> bool:
     return any(getattr(it, "autobegin", True) and it not in call.ended for it in map(_source_of, call.lazy))
 
 
+def unpack(provided: Iterable[object]) -> list[object]:
+    """A middleware yields once, so it provides several values as a tuple."""
+    return [item for value in provided for item in (value if isinstance(value, tuple) else (value,))]
+
+
+def is_a(value: object, library: str, *names: str) -> bool:
+    """As `isinstance`, without importing the library."""
+    return any(it.__name__ in names and it.__module__.partition(".")[0] == library for it in type(value).__mro__)
+
+
 def _watch(value: Any) -> bool:
     """Returns whether a value is a lazy connection, and if it can, listens for the ends of its transactions."""
-    if _is_a(value, "sqlalchemy", "Session", "AsyncSession", "scoped_session", "async_scoped_session"):
+    if is_a(value, "sqlalchemy", "Session", "AsyncSession", "scoped_session", "async_scoped_session"):
         _listen_to_sessions()
         return True
-    if _is_a(value, "sqlalchemy", "Connection", "AsyncConnection"):
+    if is_a(value, "sqlalchemy", "Connection", "AsyncConnection"):
         from sqlalchemy import event
 
         for name in ("commit", "rollback"):
@@ -54,7 +64,7 @@ def _watch(value: Any) -> bool:
         return True
 
     # A connection whose transaction is open already can become idle only by ending it.
-    if _is_a(value, "sqlite3", "Connection", "Cursor"):
+    if is_a(value, "sqlite3", "Connection", "Cursor"):
         import sqlite3
 
         db = getattr(value, "connection", value)
@@ -63,7 +73,7 @@ def _watch(value: Any) -> bool:
             if db.autocommit is True:
                 return False
         return db.isolation_level is not None and not db.in_transaction
-    if _is_a(value, "psycopg", "BaseConnection", "BaseCursor"):
+    if is_a(value, "psycopg", "BaseConnection", "BaseCursor"):
         db = value.connection
         return not db.autocommit and db.info.transaction_status.name == "IDLE"
     return False
@@ -71,7 +81,7 @@ def _watch(value: Any) -> bool:
 
 def _source_of(value: Any) -> object:
     """The object that SQLAlchemy's events name."""
-    if _is_a(value, "sqlalchemy", "scoped_session", "async_scoped_session"):
+    if is_a(value, "sqlalchemy", "scoped_session", "async_scoped_session"):
         value = value()
     return getattr(value, "sync_session", None) or getattr(value, "sync_connection", value)
 
@@ -87,8 +97,3 @@ def _listen_to_sessions() -> None:
 def _note_end(source: object, *_: object) -> None:
     if call := current_call.get():
         call.ended.add(source)
-
-
-def _is_a(value: object, library: str, *names: str) -> bool:
-    """As `isinstance`, without importing the library."""
-    return any(it.__name__ in names and it.__module__.partition(".")[0] == library for it in type(value).__mro__)

@@ -6,7 +6,7 @@ from contextvars import ContextVar
 from typing import Any
 
 from ...errors import Reject
-from .lazy_begin import current_call
+from .lazy_begin import current_call, is_a, may_begin_transaction, unpack
 
 _provided: ContextVar[tuple[object, ...]] = ContextVar("mortarmq_provided", default=())
 _job_provided: ContextVar[tuple[object, ...]] = ContextVar("mortarmq_job_provided", default=())
@@ -44,11 +44,19 @@ class Watch:
 
     def add(self, values: Collection[object]) -> None:
         for variable in (_provided, _job_provided):
-            variable.set((*variable.get(), *values))
+            variable.set((*variable.get(), *unpack(values)))
 
 
-def has_provided_transaction() -> bool:
-    return any(map(_is_in_transaction, _job_provided.get()))
+def check_enqueue(task: str, remedy: str) -> None:
+    """Raises if a job that is sent now would outlast a rollback by the running job's middleware."""
+    if any(map(_is_in_transaction, _job_provided.get())):
+        problem = "has a transaction open"
+    elif may_begin_transaction():
+        problem = "provides a connection that begins a transaction at its first statement"
+    else:
+        return
+    effect = "the new job would run even after its rollback"
+    raise RuntimeError(f"{task}: this job's middleware {problem}, and {effect}; {remedy}")
 
 
 def check_no_transaction(step: str) -> None:
@@ -67,11 +75,14 @@ def _django_connections() -> list[Any]:
 
 def _is_in_transaction(value: Any) -> bool:
     """Knows the connections, sessions, cursors and transactions of SQLAlchemy, psycopg and sqlite3."""
+    if is_a(value, "sqlalchemy", "scoped_session", "async_scoped_session"):
+        return bool(value.registry.has() and value().in_transaction())
+    if is_a(value, "sqlalchemy", "Session", "AsyncSession", "Connection", "AsyncConnection"):
+        return bool(value.in_transaction())
+    if is_a(value, "sqlalchemy", "Transaction", "AsyncTransaction", "SessionTransaction", "AsyncSessionTransaction"):
+        return bool(value.is_active)
+
     libraries = {kind.__module__.partition(".")[0] for kind in type(value).__mro__}
-    if "sqlalchemy" in libraries:
-        if hasattr(value, "registry") and hasattr(value, "session_factory"):
-            return bool(value.registry.has() and value().in_transaction())
-        return bool(value.in_transaction() if hasattr(value, "in_transaction") else getattr(value, "is_active", False))
     if "sqlite3" in libraries:
         return bool(getattr(getattr(value, "connection", value), "in_transaction", False))
     if "psycopg" in libraries:
