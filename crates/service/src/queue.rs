@@ -16,7 +16,7 @@ use crate::admin::Slots;
 use crate::backend::Responder;
 use crate::backend::{self, Backend};
 use crate::connection::{OtherRegistries, ReceiveBudget, Registry};
-use crate::jobs::{TREE_CHANGES_MAX, WATCHED_JOBS_MAX};
+use crate::jobs::{Successors, TREE_CHANGES_MAX, WATCHED_JOBS_MAX};
 use crate::limits::{InFlight, Limits};
 use crate::replies::REPLY_QUEUES_MAX;
 use crate::schemas::Schemas;
@@ -30,6 +30,7 @@ pub struct Queue {
     pub(crate) consumes: InFlight,
     /// The requests that wait for the end of a job.
     pub(crate) job_waits: InFlight,
+    pub(crate) successors: Successors,
     /// Room for the jobs that postponed ones wait for.
     pub(crate) watched_jobs: Arc<tokio::sync::Semaphore>,
     /// Room for the cancels of children that run in the background.
@@ -69,6 +70,7 @@ impl Queue {
             produces: InFlight::new("produce", limits.produces_per_identity),
             consumes: InFlight::new("consume", limits.consumes_per_identity),
             job_waits: InFlight::new("job wait", limits.consumes_per_identity),
+            successors: Successors::new(),
             watched_jobs: Arc::new(tokio::sync::Semaphore::new(WATCHED_JOBS_MAX)),
             tree_changes: Arc::new(tokio::sync::Semaphore::new(TREE_CHANGES_MAX)),
             topics_of_ids: Mutex::default(),

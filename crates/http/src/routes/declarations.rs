@@ -42,6 +42,9 @@ struct DeclarationRequest<'a> {
     /// Leaves all schedules, and the tasks that the worker lacks, as they are.
     #[serde(default)]
     skip_schedules: bool,
+    /// Creates the missing topics, and refuses a task whose topic has another preset than `jobs`.
+    #[serde(default)]
+    create_topics: bool,
 }
 
 /// `start` before the first job, `run` at each heartbeat, and `stop` at the end.
@@ -65,6 +68,8 @@ struct DeclaredTask<'a> {
     #[serde(default)]
     #[schema(value_type = Object)]
     settings: Settings,
+    /// Its highest priority, which is fixed when its topic is created. The task is refused if its topic has another.
+    max_priority: Option<u8>,
     /// The schedule named `task`.
     #[serde(borrow)]
     schedule: Option<SetSchedule<'a>>,
@@ -98,7 +103,7 @@ pub(crate) async fn declare(node: Context, body: RawBody, Headers(headers): Head
         return Err(Refusal::parameter("a worker needs a non-empty X-Narad-Client header"));
     }
     let body = body.bytes()?;
-    let DeclarationRequest { app, origin, worker, phase, slots, tasks, other_tasks, skip_schedules } =
+    let DeclarationRequest { app, origin, worker, phase, slots, tasks, other_tasks, skip_schedules, create_topics } =
         body::parse(body)?;
 
     let sender = identify_worker("http", &node.caller, &headers, 0);
@@ -116,6 +121,7 @@ pub(crate) async fn declare(node: Context, body: RawBody, Headers(headers): Head
         tasks: &tasks.0.into_iter().map(|task| task.into_declaration(body)).collect::<Result<Vec<_>, _>>()?,
         other_tasks: &other_tasks.map(|topics| topics.0).unwrap_or_default(),
         skips_schedules: skip_schedules,
+        creates_topics: create_topics,
     };
     let declared = Box::pin(node.queue().declare_app(&node.caller, declaration)).await?;
 
@@ -125,8 +131,8 @@ pub(crate) async fn declare(node: Context, body: RawBody, Headers(headers): Head
 
 impl DeclaredTask<'_> {
     fn into_declaration(self, body: &Bytes) -> Result<TaskDeclaration, Refusal> {
-        let Self { topic, source, settings, schedule, on_dead } = self;
+        let Self { topic, source, settings, max_priority, schedule, on_dead } = self;
         let schedule = schedule.map(|schedule| schedule.into_parts(body)).transpose()?;
-        Ok(TaskDeclaration { topic, source, settings, schedule, has_on_dead: on_dead })
+        Ok(TaskDeclaration { topic, source, settings, max_priority, schedule, has_on_dead: on_dead })
     }
 }

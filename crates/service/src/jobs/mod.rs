@@ -1,4 +1,5 @@
-//! The operations on jobs: `ids` finds one, `wait` waits for its end, `change` cancels, reschedules or retries it, `list` pages
+//! The operations on jobs: `ids` finds one, `wait` waits for its end, `successors` follows a superseded one,
+//! `change` cancels, reschedules or retries it, `list` pages
 //! through many, `of_tasks` through those of all tasks, and `message` reads their payloads. For steps, `saved` reads a job's values,
 //! `progress` sums them up, `start` stores its children, `children` and `open_cancels` cancel them, and `wake` ends its wait for other jobs.
 
@@ -12,6 +13,7 @@ mod open_cancels;
 mod progress;
 mod saved;
 mod start;
+mod successors;
 mod wait;
 mod wake;
 
@@ -28,6 +30,7 @@ pub use self::list::{JobList, JobSelection, ListedJob};
 pub use self::of_tasks::{JobCursor, TaskJobSelection, TaskJobs};
 pub use self::progress::Progress;
 pub use self::start::RunningJob;
+pub(crate) use self::successors::Successors;
 pub use self::wake::Postponed;
 pub(crate) use self::wake::WATCHED_JOBS_MAX;
 use crate::access::Action;

@@ -49,6 +49,7 @@ impl<'a> Plan<'a> {
         let settings = self.settings_change(&declarations);
         let schedule = self.schedule_change(&declarations, &own)?;
         self.check_on_dead(&declarations);
+        self.check_keep_latest();
         let lacks_group = declarations.has_on_dead() && self.base.state().on_dead_group(self.id).is_none();
 
         let stored = &self.topic.declarations;
@@ -260,6 +261,19 @@ impl<'a> Plan<'a> {
     }
 
     /// The value of a setting that governs the task's jobs.
+    /// Changes nothing, because an operator may rely on the setting.
+    fn check_keep_latest(&mut self) {
+        let has_group = self.topic.groups.get(QUEUE_GROUP).is_some();
+        if self.request.is_starting && has_group && self.actual(Setting::KeepLatest) != 0 {
+            let command = group_command("set", &self.topic.name, QUEUE_GROUP);
+            let text = format!(
+                "its group has keep_latest, so jobs of one key run one at a time, and those of other producers supersede each other; \
+                 to end that, run `{command} keep_latest=false`"
+            );
+            self.notify(NoticeLevel::Warning, text);
+        }
+    }
+
     fn actual(&self, setting: Setting) -> u64 {
         match self.topic.groups.get(QUEUE_GROUP) {
             Some(group) => self.base.state().groups[group].settings.get(setting),

@@ -48,6 +48,38 @@ fn options_and_schedule_follow_the_live_workers() {
 }
 
 #[test]
+fn missing_topic_is_created_and_an_unsuitable_one_refused() {
+    let (_node, api) = Cluster::single();
+    api.create("plain", json!({"preset": "standard"}));
+    api.create("flat", json!({"preset": "jobs"}));
+    let tasks = json!([
+        {"topic": "new", "max_priority": 2, "settings": {"max_attempts": 3}},
+        {"topic": "plain"},
+        {"topic": "flat", "max_priority": 2},
+        {"topic": "invalid", "settings": {"max_attempts": "many"}},
+    ]);
+    let send = |phase, create_topics| {
+        let body = json!({"worker": "a", "phase": phase, "tasks": tasks, "create_topics": create_topics});
+        send(&api, body).expect(200).json()
+    };
+
+    send("start", false);
+    send("stop", true);
+    api.topic("new").get("").expect(404);
+
+    for phase in ["start", "run"] {
+        let response = send(phase, true);
+        assert_eq!(column(&response["errors"], "topic"), json!(["invalid", "plain", "flat"]));
+        assert_eq!(column(&response["errors"], "status"), json!([400, 409, 409]));
+        assert_fields(&response["notices"][0], json!({"topic": "new", "text": "created its topic"}));
+
+        assert_fields(&api.topic("new").get("").json(), json!({"preset": "jobs", "max_priority": 2}));
+        assert_eq!(api.topic("new").get("/groups/default").json()["settings"]["max_attempts"], 3);
+        api.topic("new").delete().expect_any(&[200, 204]);
+    }
+}
+
+#[test]
 fn named_app_removes_only_the_schedules_of_tasks_that_have_left_its_code() {
     let (_node, api) = Cluster::single();
     let topics = ["kept", "elsewhere", "gone"].map(|name| api.create(name, json!({"preset": "jobs"})));

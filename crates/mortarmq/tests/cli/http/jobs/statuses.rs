@@ -5,7 +5,9 @@ use std::time::Duration;
 use serde_json::{Value, json};
 
 use super::{ack_with, enqueue, queue};
+use crate::http::LONG;
 use crate::http::client::{Api, assert_fields, column};
+use crate::support::wait_for;
 
 fn statuses(api: &Api, jobs: &[String], wait_ms: Option<u64>) -> Value {
     let ids: Vec<_> = jobs.iter().map(|job| job.rsplit('/').next()).collect();
@@ -31,6 +33,36 @@ fn each_id_has_its_own_result() {
     assert_eq!(column(&statuses(&mail.api, &jobs, Some(10_000)), "status"), json!([200, 202, 404, 400]));
     assert_eq!(column(&statuses(&mail.api, &jobs[1..2], Some(20)), "status"), json!([202]));
     mail.api.post("/v1/jobs/status", json!({"ids": []})).expect_refused(400, "ids required");
+}
+
+#[test]
+fn superseded_job_is_followed_to_the_one_that_runs() {
+    let (_node, mail) = queue(json!({"preset": "jobs"}));
+    let publish = |count| {
+        let messages = vec![json!({"payload": 0, "key": "a", "headers": {"mortarmq-unique": "mail"}}); count];
+        let ids = column(&mail.produce_batch(json!(messages)).expect(202).json()["messages"], "id");
+        wait_for(LONG, || (mail.get("/groups/default").json()["depth"] == 1).then_some(ids.clone()))
+    };
+    let follow = |ids: &[&Value], wait_ms: Option<u64>| {
+        let body = json!({"ids": ids, "wait_ms": wait_ms, "follow": true});
+        let results = || mail.api.post("/v1/jobs/status", body.clone()).expect(200).json()["results"].take();
+        wait_for(LONG, || Some(results()).filter(|results| results[0]["status"] != 429))
+    };
+
+    let ids = publish(50);
+    let shown = follow(&[&ids[0], &ids[20], &ids[49]], None);
+    assert_eq!(column(&shown, "id"), json!([ids[0], ids[20], ids[49]]));
+    assert_eq!(column(&column(&shown, "job"), "id"), json!([ids[49], ids[49], ids[49]]));
+    assert_eq!(follow(&[&ids[1]], Some(20))[0]["status"], 202);
+
+    // The chain grows beyond what the node remembers.
+    let last = publish(3)[2].take();
+    ack_with(&mail, &mail.take(""), r#"{"result": 42}"#).expect(204);
+    let ended = wait_for(LONG, || Some(follow(&[&ids[0]], Some(10_000))).filter(|results| results[0]["status"] == 200));
+    assert_fields(&ended[0]["job"], json!({"id": last, "result": 42}));
+
+    let plain = mail.api.post("/v1/jobs/status", json!({"ids": [ids[0]]})).expect(200).json();
+    assert_eq!(plain["results"][0]["job"]["superseded_by"]["id"], ids[1]);
 }
 
 #[test]

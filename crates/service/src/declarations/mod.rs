@@ -1,6 +1,8 @@
 //! The heartbeat of a task worker, which declares its tasks. Each shard's leader names the topics that need a change, and this module
 //! requests those changes with the worker's rights. A shard that is down delays only its own.
 
+mod topics;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -48,6 +50,8 @@ pub struct AppDeclaration<'a> {
     pub other_tasks: &'a [String],
     /// Whether the worker leaves all schedules, and the tasks that it lacks, as they are.
     pub skips_schedules: bool,
+    /// Whether to create the missing topics, and to refuse those of another preset.
+    pub creates_topics: bool,
 }
 
 /// The moment in a worker's run at which it declares its tasks.
@@ -69,6 +73,8 @@ pub struct TaskDeclaration {
     /// Where its code is.
     pub source: String,
     pub settings: Settings,
+    /// The highest priority that its topic must have.
+    pub max_priority: Option<u8>,
     pub schedule: Option<(Timing, Message)>,
     /// Whether the worker handles its dead jobs.
     pub has_on_dead: bool,
@@ -106,9 +112,9 @@ impl Queue {
     pub async fn declare_app(&self, caller: &Caller, app: AppDeclaration<'_>) -> Result<AppDeclared, Failure> {
         app.check()?;
 
-        let topics = self.offered_topics(app.tasks.iter().map(|task| task.topic.as_str())).await;
-        let round = Round { queue: self, caller, app, topics };
         let mut result = AppDeclared::default();
+        let topics = self.open_topics(caller, app, &mut result).await;
+        let round = Round { queue: self, caller, app, topics };
         let parts = round.split_by_shard(&mut result.errors);
 
         for declared in join_all(parts.into_iter().map(|(shard, part)| round.serve(shard, part))).await {
@@ -150,8 +156,10 @@ impl AppDeclaration<'_> {
 impl Round<'_> {
     fn split_by_shard(&self, errors: &mut Vec<(String, Failure)>) -> BTreeMap<ShardId, Part> {
         let mut parts: BTreeMap<ShardId, Part> = BTreeMap::new();
-        for task in self.app.tasks {
+        let uncreated: BTreeSet<_> = errors.iter().map(|(topic, _)| topic.clone()).collect();
+        for task in self.app.tasks.iter().filter(|task| !uncreated.contains(&task.topic)) {
             let found = self.topics.find(self.caller, &task.topic);
+            let found = found.and_then(|found| self.app.check_topic(task, self.catalog()).map(|()| found));
             match found.and_then(|found| Ok((found, self.new_declaration(task)?))) {
                 Ok(((shard, topic), declaration)) => {
                     let request =
