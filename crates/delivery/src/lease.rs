@@ -79,6 +79,9 @@ impl GroupPartition {
         for slot in call.unlocked {
             self.leave_ready(slot);
         }
+        if call.messages_left < request.limits.messages && stop != LeaseStop::KeysUncompared {
+            self.end_awaiting();
+        }
         handed.steps += request.limits.steps - call.steps_left;
         stop
     }
@@ -227,6 +230,9 @@ impl GroupPartition {
         let mut has_expired = entry.is_expired(call.request.now.cluster);
         mutant!(TtlIgnored, has_expired = false);
 
+        if !has_expired && self.await_comparison(seq) {
+            return Err(LeaseStop::KeysUncompared);
+        }
         if !has_expired && !call.has_room_for(size_bytes) {
             return Err(LeaseStop::TooLarge { size_bytes });
         }

@@ -49,6 +49,7 @@ pub use ending::{Death, End, Ended};
 pub use entry::{Entry, Lease, LeaseMode, Requeued, State};
 pub use eviction::sizes::SharedSizes;
 pub use eviction::{Front, Reach};
+pub use fair::comparisons::Comparison;
 pub use fair::latest::Superseded;
 pub use fair::turns::{KeyDepth, OtherPartitions, Rank};
 pub use group_partition::GroupPartition;

@@ -104,4 +104,9 @@ pub trait MessageIndex {
         let _ = seq;
         Uniqueness::Unstated
     }
+
+    /// Whether messages with one key hash count as having one key. Otherwise they wait for a [`Comparison`](crate::Comparison).
+    fn trusts_hashes(&self) -> bool {
+        true
+    }
 }

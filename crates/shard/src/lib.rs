@@ -25,7 +25,6 @@ pub mod family;
 pub mod forwarding;
 pub mod idempotency;
 pub mod job_ids;
-mod key_digests;
 pub mod ledger;
 pub mod lineage;
 pub mod link_event;

@@ -168,7 +168,8 @@ pub(crate) fn headers(record: &[u8]) -> impl Iterator<Item = Header<'_>> {
 }
 
 /// The key of an encoded record. It is empty if the record is malformed.
-pub(crate) fn key(record: &[u8]) -> &[u8] {
+#[must_use]
+pub fn key(record: &[u8]) -> &[u8] {
     record.get(HEADER_BYTES..).and_then(|mut body| split_prefixed(&mut body, 2)).unwrap_or_default()
 }
 

@@ -292,8 +292,8 @@ rules! {
     TopicTtlFollowsDelay, since 6;
     /// Before, a worker got one job of an ordered task per response, whatever the number of its keys.
     WorkersTakeHeads, since 6;
-    /// Before, a unique message superseded one of another key with the same hash.
-    UniqueKeysHaveDigests, since 6;
+    /// Before, a message superseded one of another key with the same hash.
+    KeysAreCompared, since 6;
 }
 
 impl Rule {

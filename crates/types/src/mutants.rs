@@ -354,6 +354,8 @@ pub enum Mutant {
     KeyNotWoken,
     /// An earlier message supersedes the latest of its key (P4).
     LatestSuperseded,
+    /// A message supersedes one of another key with the same hash (P4).
+    OtherKeySuperseded,
     /// A message is superseded while it is leased (P5).
     LeasedSuperseded,
     /// A superseded message whose lease ends is retried beside its successor.

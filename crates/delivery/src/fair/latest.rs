@@ -2,7 +2,8 @@
 //! A message that has [begun](crate::jobs::begun) stays.
 //!
 //! A scan follows the position, and compares each message with the latest one of its key so far. It is complete before any lease is
-//! granted. The same scan covers the backlog when the setting is turned on, and starts again after a purge or seek.
+//! granted, and a [comparison](super::comparisons) confirms each pair that it finds.
+//! The same scan covers the backlog when the setting is turned on, and starts again after a purge or seek.
 //!
 //! # Invariants
 //! 1. `by_key` and `by_seq` hold the same messages. These lie below `scanned_to`, which is not above the position.
@@ -12,6 +13,7 @@
 use mortarmq_types::{DeliveryId, KeyHash, Mutant, Seq, mutant};
 
 use super::Stored;
+use super::comparisons::Uncompared;
 use crate::admin::drop_reason::DropReason;
 use crate::collections::chunked::ChunkedMap;
 use crate::entry::{Entry, State};
@@ -27,6 +29,7 @@ pub(crate) struct Latest {
     pub(crate) by_seq: ChunkedMap<Seq, KeyHash>,
     /// The successors of the messages that were superseded while they were leased.
     pub(crate) outdated: ChunkedMap<Seq, Seq>,
+    pub(crate) uncompared: Uncompared,
 }
 
 /// A message that was dropped in favor of a later one.
@@ -53,15 +56,6 @@ impl GroupPartition {
         self.latest().is_some_and(|latest| latest.scanned_to < self.position)
     }
 
-    /// Whether a new message of a key could supersede an earlier one. `last` is the key's last message so far.
-    #[must_use]
-    pub fn may_supersede_key(&self, key: KeyHash, last: Seq) -> bool {
-        match self.latest() {
-            Some(latest) => last >= latest.scanned_to || latest.by_key.get(&key).is_some(),
-            None => self.owes(last, None),
-        }
-    }
-
     /// Takes one step of the scan, unless it is complete.
     pub(crate) fn scan_next(&mut self, index: &dyn MessageIndex, outcome: &mut LeaseOutcome) {
         let Some(from) = self.latest().map(|latest| latest.scanned_to).filter(|from| *from < self.position) else {
@@ -81,7 +75,11 @@ impl GroupPartition {
         if let Some(earlier) = latest.by_key.insert(key, seq) {
             latest.by_seq.remove(&earlier);
             mutant!(LatestSuperseded, return self.supersede(seq, earlier, index, outcome));
-            self.supersede(earlier, seq, index, outcome);
+            if index.trusts_hashes() {
+                self.supersede(earlier, seq, index, outcome);
+            } else {
+                latest.uncompared.pairs.insert(earlier, seq);
+            }
         }
     }
 
@@ -121,6 +119,7 @@ impl GroupPartition {
     pub(crate) fn forget_latest(&mut self, seq: Seq) {
         let Some(latest) = self.latest_mut() else { return };
         latest.outdated.remove(&seq);
+        latest.uncompared.pairs.remove(&seq);
         latest.remove(seq);
     }
 
@@ -131,14 +130,14 @@ impl GroupPartition {
         }
     }
 
-    /// The state entries that the latest messages take. Each is half as large as an entry.
+    /// The state entries that the latest messages and the uncompared pairs take. Each is half as large as an entry.
     pub(crate) fn latest_entries(&self) -> u64 {
-        self.latest().map_or(0, |latest| latest.by_seq.len().div_ceil(2) as u64)
+        self.latest().map_or(0, |latest| (latest.by_seq.len() + latest.uncompared.pairs.len()).div_ceil(2) as u64)
     }
 
     /// The first message that violates an invariant, if any. Of `by_key`, which no snapshot has, this checks only the length.
     pub(crate) fn latest_fault(&self) -> Option<Seq> {
-        let Latest { scanned_to, by_key, by_seq, outdated } = self.latest()?;
+        let Latest { scanned_to, by_key, by_seq, outdated, uncompared } = self.latest()?;
         let is_leased = |seq| self.entries.lease(seq).is_some();
 
         let unscanned = by_seq.range(scanned_to..).next();
@@ -149,11 +148,12 @@ impl GroupPartition {
         }
 
         let is_scan_wrong = *scanned_to > self.position || by_key.len() != by_seq.len();
-        unscanned.map(|(seq, _)| *seq).or(unleased.map(|(seq, _)| *seq)).or(is_scan_wrong.then_some(*scanned_to))
+        let wrong = unscanned.map(|(seq, _)| *seq).or(unleased.map(|(seq, _)| *seq)).or(uncompared.fault(*scanned_to));
+        wrong.or(is_scan_wrong.then_some(*scanned_to))
     }
 
     /// The key of a message below the position, unless it has none, is settled, was redriven or takes no part in superseding.
-    fn superseding_key(&self, seq: Seq, index: &dyn MessageIndex) -> Option<KeyHash> {
+    pub(super) fn superseding_key(&self, seq: Seq, index: &dyn MessageIndex) -> Option<KeyHash> {
         let key = match self.entries.get(seq) {
             Some(_) if self.source_of(seq).is_some() => return None,
             Some(Entry { state: State::Deferred { later_key }, .. }) if later_key.is_some() => later_key,
@@ -177,7 +177,7 @@ impl GroupPartition {
         }
     }
 
-    fn supersede(&mut self, seq: Seq, by: Seq, index: &dyn MessageIndex, outcome: &mut LeaseOutcome) {
+    pub(super) fn supersede(&mut self, seq: Seq, by: Seq, index: &dyn MessageIndex, outcome: &mut LeaseOutcome) {
         if self.has_begun(seq) && !Mutant::BegunJobSuperseded.is_on() {
             return;
         }
@@ -197,11 +197,11 @@ impl GroupPartition {
         outcome.superseded.push(Superseded { seq, by, previous: self.remove_job(seq, index) });
     }
 
-    fn latest(&self) -> Option<&Latest> {
+    pub(super) fn latest(&self) -> Option<&Latest> {
         self.fair.as_ref().filter(|fair| fair.stored.rules.supersedes()).map(|fair| &fair.stored.latest)
     }
 
-    fn latest_mut(&mut self) -> Option<&mut Latest> {
+    pub(super) fn latest_mut(&mut self) -> Option<&mut Latest> {
         self.fair.as_mut().filter(|fair| fair.stored.rules.supersedes()).map(|fair| &mut fair.stored.latest)
     }
 }

@@ -2,7 +2,8 @@
 //!
 //! The position runs ahead of the consumers, so that a quiet key is found behind a flood. This module indexes the ready messages by
 //! key. `turns` chooses the next one, `intervals` spaces the leases of a key, `latest` drops the messages that a later one
-//! supersedes, `holders` keeps a key for a unique job that has begun, `isolated` gives poison messages their turns, and `change` turns all of this on and off.
+//! supersedes, `comparisons` confirms their keys, `holders` keeps a key for a unique job that has begun,
+//! `isolated` gives poison messages their turns, and `change` turns all of this on and off.
 //!
 //! # Invariants
 //! 1. `ready` holds exactly the indexed messages that are ready and not isolated, and `leased` those that are leased.
@@ -11,6 +12,7 @@
 //! 4. While there is an index, a key whose packed messages are in no queue has a ready message that was never delivered.
 
 mod change;
+pub(crate) mod comparisons;
 pub(crate) mod holders;
 pub(crate) mod intervals;
 pub(crate) mod isolated;

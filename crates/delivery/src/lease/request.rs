@@ -143,4 +143,6 @@ pub enum LeaseStop {
     InFlightFull,
     /// A key in another partition has the next turn.
     Outranked,
+    /// The next message may be superseded, which the leader has yet to confirm.
+    KeysUncompared,
 }

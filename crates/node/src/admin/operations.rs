@@ -47,6 +47,7 @@ impl Admin {
             | ReadResult::Index(_)
             | ReadResult::Trace { .. }
             | ReadResult::Saved(_)
+            | ReadResult::Keys(_)
             | ReadResult::File(_)
             | ReadResult::Piece(_)
             | ReadResult::Done

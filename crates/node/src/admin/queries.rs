@@ -77,6 +77,7 @@ impl Admin {
             ReadResult::Failed(text) => Err(Failure::new(ErrorCode::Internal, text)),
             ReadResult::Index(_)
             | ReadResult::Since(_)
+            | ReadResult::Keys(_)
             | ReadResult::File(_)
             | ReadResult::Piece(_)
             | ReadResult::Done

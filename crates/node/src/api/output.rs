@@ -1,10 +1,12 @@
 //! The outputs that a node emits for its driver. The driver executes them in order, except that reads may complete later.
 
+use std::collections::BTreeMap;
 use std::ops::Range;
 
 use super::announcement::Announcement;
 use bytes::Bytes;
 use mortarmq_calls::{Call, CallReply, Delivery, Failure, StreamEnd, StreamOutput, ToConnection};
+use mortarmq_delivery::Comparison;
 use mortarmq_replica::{CatchUpMessage, PeerMessage};
 use mortarmq_shard::StateSnapshot;
 use mortarmq_shard::command::Chunk;
@@ -316,6 +318,14 @@ pub enum ReadJob {
     Status(StatusRead),
     /// The values that a job has saved, or the one of a name.
     Saved(SavedRead),
+    /// Whether the two messages of each pair have the same key, for as many pairs as one read may take.
+    Keys {
+        topic: TopicIncarnation,
+        partition: Partition,
+        pairs: Vec<(Seq, Seq)>,
+        /// The records that are in memory, and may not be written yet.
+        cached: BTreeMap<Seq, Bytes>,
+    },
     /// The next entries of a moving family.
     Piece {
         /// An empty chunk for each partition, which says where to continue.
@@ -382,6 +392,8 @@ pub enum ReadResult {
     Saved(Result<mortarmq_calls::SavedValues, mortarmq_calls::Failure>),
     /// The result of [`ReadJob::Since`].
     Since(Vec<Seq>),
+    /// The result of [`ReadJob::Keys`].
+    Keys(Vec<Comparison>),
     /// The result of [`ReadJob::File`]: all of the requested bytes.
     File(bytes::Bytes),
     /// The result of [`ReadJob::Range`]: the intact part; `None` if this node does not have it.

@@ -185,6 +185,7 @@ impl Consumers {
             | ReadResult::Trace { .. }
             | ReadResult::Saved(_)
             | ReadResult::Since(_)
+            | ReadResult::Keys(_)
             | ReadResult::File(_)
             | ReadResult::Piece(_)
             | ReadResult::Done

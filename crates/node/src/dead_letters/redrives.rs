@@ -256,6 +256,7 @@ impl Redrives {
             | ReadResult::Trace { .. }
             | ReadResult::Saved(_)
             | ReadResult::Since(_)
+            | ReadResult::Keys(_)
             | ReadResult::File(_)
             | ReadResult::Piece(_)
             | ReadResult::Done

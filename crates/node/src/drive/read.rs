@@ -1,5 +1,8 @@
 //! Executes read jobs, such as payloads for deliveries, peeks and traces.
 
+use bytes::Bytes;
+use mortarmq_delivery::Comparison;
+use mortarmq_shard::record;
 use mortarmq_storage::{LedgerCursor, ReadError, SegmentReader, StoredRecord};
 use mortarmq_types::{Partition, Seq, TopicIncarnation};
 use mortarmq_util::error_chain;
@@ -37,6 +40,10 @@ fn try_read(reader: &SegmentReader, job: &ReadJob) -> Result<ReadResult, ReadErr
             };
             ends.iter().enumerate().map(since).collect::<Result<_, _>>().map(ReadResult::Since)
         }
+        ReadJob::Keys { topic, partition, ref pairs, ref cached } => {
+            let stored = |seq| Some(read_record(reader, topic, partition, seq).ok()??.record);
+            Ok(ReadResult::Keys(compare_keys(pairs, |seq| cached.get(&seq).cloned().or_else(|| stored(seq)))))
+        }
         ReadJob::BackgroundWork(ref work) => {
             work.run();
             Ok(ReadResult::Done)
@@ -62,6 +69,23 @@ fn try_read(reader: &SegmentReader, job: &ReadJob) -> Result<ReadResult, ReadErr
         ReadJob::Saved(ref saved) => Ok(saved.run(reader).map_or_else(failed, ReadResult::Saved)),
     }
 }
+
+/// Compares pairs until it has seen [`COMPARED_BYTES_MAX`], so that large messages do not hold up other reads.
+fn compare_keys(pairs: &[(Seq, Seq)], record_of: impl Fn(Seq) -> Option<Bytes>) -> Vec<Comparison> {
+    let mut bytes = 0;
+    let compare = |&(earlier, later): &(Seq, Seq)| {
+        if bytes > COMPARED_BYTES_MAX {
+            return None;
+        }
+        let records = record_of(earlier).zip(record_of(later));
+        bytes += records.as_ref().map_or(0, |(one, other)| one.len() + other.len());
+        let is_same = records.is_some_and(|(one, other)| record::key(&one) == record::key(&other));
+        Some(Comparison { earlier, later, is_same })
+    };
+    pairs.iter().map_while(compare).collect()
+}
+
+const COMPARED_BYTES_MAX: usize = 16 << 20;
 
 fn read_record(
     reader: &SegmentReader,

@@ -48,6 +48,7 @@ impl Node {
         let Some(result) = self.cluster.repairs.handle_read(&mut self.engine.base, ticket, result) else { return };
         let Some(result) = self.backups.handle_read(&mut self.engine.base, ticket, result) else { return };
         let Some(result) = self.admin.handle_list_read(&mut self.engine.base, ticket, result) else { return };
+        let Some(result) = self.tasks.comparisons.handle_read(ticket, result) else { return };
         let Some(effect) = self.engine.reads.finish(&mut self.engine.base, ticket, result) else { return };
 
         match effect {

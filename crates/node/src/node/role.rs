@@ -12,6 +12,7 @@ use crate::dead_letters::move_tasks::MoveTaskRunners;
 use crate::links::feeds::Feeds;
 use crate::node::Node;
 use crate::schedules::publisher::Publisher;
+use crate::tasks::comparisons::Comparisons;
 use crate::tasks::eviction::Evictions;
 use crate::tasks::look_ahead::LookAheads;
 use crate::tasks::wakes::Wakes;
@@ -90,6 +91,7 @@ impl Node {
         self.engine.base.role = Role::Follower;
         self.engine.writes.end_leadership();
         self.consumers.end_leadership();
+        self.tasks.comparisons = Comparisons::default();
         self.tasks.evictions = Evictions::default();
         self.tasks.look_aheads = LookAheads::default();
         self.tasks.wakes = Wakes::default();

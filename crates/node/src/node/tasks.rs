@@ -29,6 +29,7 @@ impl Node {
         self.publisher.add_scheduled_messages(&mut self.engine, now);
         self.tasks.wakes.add_commands(&mut self.engine, now.monotonic);
         self.feeds.add_feeds(&mut self.engine, now);
+        self.tasks.comparisons.add_commands(&mut self.engine);
         self.tasks.look_aheads.add_commands(&mut self.engine);
         self.consumers.add_delivers(&mut self.engine);
         self.tasks.evictions.add_evictions(&mut self.engine, now);

@@ -2,6 +2,7 @@
 
 pub(crate) mod apply_version;
 pub(crate) mod checkpoint;
+pub(crate) mod comparisons;
 pub(crate) mod defaults;
 pub(crate) mod disk_space;
 mod erasure;
@@ -15,6 +16,7 @@ use mortarmq_types::{GroupId, TopicIncarnation};
 use crate::base::Base;
 use crate::tasks::apply_version::ApplyVersions;
 use crate::tasks::checkpoint::Checkpoints;
+use crate::tasks::comparisons::Comparisons;
 use crate::tasks::eviction::Evictions;
 use crate::tasks::look_ahead::LookAheads;
 use crate::tasks::retention::RetentionScan;
@@ -24,6 +26,7 @@ use crate::tasks::wakes::Wakes;
 #[derive(Debug, Default)]
 pub(crate) struct Tasks {
     pub(crate) checkpoints: Checkpoints,
+    pub(crate) comparisons: Comparisons,
     pub(crate) evictions: Evictions,
     pub(crate) look_aheads: LookAheads,
     pub(crate) retention: RetentionScan,
@@ -34,12 +37,14 @@ pub(crate) struct Tasks {
 impl Tasks {
     /// Has the leader check a topic that has changed.
     pub(crate) fn wake_topic(&mut self, base: &Base, id: TopicIncarnation) {
+        self.comparisons.wake_topic(base, id);
         self.evictions.wake_topic(base, id);
         self.look_aheads.wake_topic(base, id);
     }
 
     /// Has the leader check a group that has changed.
     pub(crate) fn wake_group(&mut self, base: &Base, id: GroupId) {
+        self.comparisons.wake_group(base, id);
         self.evictions.wake_group(base, id);
         self.look_aheads.wake_group(base, id);
     }

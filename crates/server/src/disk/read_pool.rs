@@ -45,6 +45,7 @@ impl ReadQueues {
             | ReadJob::RebuiltIndex { .. }
             | ReadJob::File { .. }
             | ReadJob::Range { .. }
+            | ReadJob::Keys { .. }
             | ReadJob::Since { .. } => &self.reads,
         };
         queue.send(task).expect("the read pool outlives the shard loop");

@@ -4,7 +4,6 @@ use super::{create_group, queue};
 use crate::catalog::Listing;
 use crate::command::CreateTopic;
 use crate::idempotency::Keys;
-use crate::key_digests::KeyDigests;
 use crate::names::{NameError, check_topic_name_at, is_reply_queue};
 use crate::outcome::{Outcome, Refusal};
 use crate::producer::Producers;
@@ -155,7 +154,6 @@ pub(crate) fn empty_partition(apply_version: u32) -> PartitionState {
         schedule,
         pins: Default::default(),
         kept: Kept::default(),
-        key_digests: KeyDigests::new(),
         uniqueness: Default::default(),
     }
 }

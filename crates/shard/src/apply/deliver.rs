@@ -260,7 +260,7 @@ fn lease(
     }
     let id = Partition::from_index(number);
     let range = deliver.range.as_ref().filter(|range| range.partition == id);
-    let facts = IndexView { range, ..partition.facts() };
+    let facts = IndexView { range, trusts_hashes: !state.has(Rule::KeysAreCompared), ..partition.facts() };
     if !group.partitions[number].may_lease(partition.last_seq, &rules, &facts, now) {
         budget.has_stopped_early = group.partitions[number].is_repositioning();
         return LeaseOutcome::default();
@@ -316,7 +316,11 @@ fn is_early(stop: LeaseStop) -> bool {
             mutant!(UncachedPriorityPassed, return false);
             true
         }
-        LeaseStop::StepsSpent | LeaseStop::TooLarge { .. } | LeaseStop::LimitReached | LeaseStop::Outranked => true,
+        LeaseStop::StepsSpent
+        | LeaseStop::TooLarge { .. }
+        | LeaseStop::LimitReached
+        | LeaseStop::Outranked
+        | LeaseStop::KeysUncompared => true,
         LeaseStop::NothingReady | LeaseStop::PassedOverFull | LeaseStop::AckedAheadFull | LeaseStop::InFlightFull => {
             false
         }

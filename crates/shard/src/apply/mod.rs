@@ -235,6 +235,7 @@ fn run(state: &mut State, command: Command, copy_bytes_left: &mut u64, effects: 
             Grant::Take(take) => take::apply(state, &deliver, take, effects),
         },
         Command::LookAhead(command) => turns::look_ahead(state, command, effects),
+        Command::ComparedKeys(command) => turns::follow_comparisons(state, &command, effects),
         Command::Settle(settle) => settle::apply(state, settle, effects),
         Command::PurgeGroup { group } => purge_group::apply(state, group, effects),
         Command::PurgeTopic { topic } => purge_group::apply_to_later(state, topic, effects),

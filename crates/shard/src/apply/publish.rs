@@ -17,7 +17,7 @@ use crate::state::marks::MarkSteps;
 use crate::state::ready::{Queues, Stored, Volume};
 use crate::state::timers::ByTopic;
 use crate::state::{State, Topic, topic_of};
-use mortarmq_delivery::{DuePosition, MessageMeta, Now, Uniqueness};
+use mortarmq_delivery::{DuePosition, MessageMeta, Now};
 use mortarmq_types::{CommitIndex, Mutant, Partition, ProducerId, ProducerSeq, Seq, TopicIncarnation, mutant};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -444,13 +444,7 @@ impl<'a> Admission<'a> {
             self.topic.note_stored(self.groups, self.limits.apply_version, stored);
         }
         if record.key_hash.is_some() && self.limits.has(Rule::MessagesStateUniqueness) {
-            let mut uniqueness = self.topic.stated_uniqueness(&record.record);
-            if uniqueness == Uniqueness::Unique
-                && self.limits.has(Rule::UniqueKeysHaveDigests)
-                && !self.topic.claim_key(self.groups, partition, record.key_hash, crate::record::key(&record.record))
-            {
-                uniqueness = Uniqueness::Distinct;
-            }
+            let uniqueness = self.topic.stated_uniqueness(&record.record);
             self.topic.note_uniqueness(self.groups, partition, uniqueness);
         }
         self.remember(&record, partition, seq);

@@ -1,10 +1,11 @@
-//! Fair groups: the turns of keys across partitions, and `LookAhead`, which finds the keys in a backlog without a consumer.
+//! Fair groups: the turns of keys across partitions, `LookAhead`, which finds the keys in a backlog without a consumer, and
+//! `ComparedKeys`, which supersedes messages.
 
-use mortarmq_delivery::{OtherPartitions, Rank};
+use mortarmq_delivery::{GroupPartition, OtherPartitions, Rank};
 use mortarmq_types::{GroupId, MemberId};
 
 use super::deliver::{Budget, Leasing};
-use crate::command::{Deliver, Grant, LookAhead, STEPS_MAX};
+use crate::command::{ComparedKeys, Deliver, Grant, LookAhead, STEPS_MAX};
 use crate::effect::Effect;
 use crate::outcome::{Outcome, Refusal};
 use crate::state::{Member, State};
@@ -24,6 +25,26 @@ pub(super) fn look_ahead(state: &mut State, command: LookAhead, effects: &mut Ve
     let mut leasing = Leasing::new(state, &deliver, Budget::of(&deliver, &Member::default()), effects);
     leasing.visit(partition.index(), OtherPartitions::default());
     leasing.finish();
+    Outcome::Done
+}
+
+/// Drops the messages whose successors have turned out to have their keys.
+pub(super) fn follow_comparisons(state: &mut State, command: &ComparedKeys, effects: &mut Vec<Effect>) -> Outcome {
+    let ComparedKeys { group: id, partition, ref comparisons } = *command;
+    let Some(group) = state.groups.get(&id) else { return Outcome::Refused(Refusal::UnknownGroup) };
+    if !group.partitions.get(partition.index()).is_some_and(GroupPartition::awaits_comparisons) {
+        return Outcome::Done;
+    }
+    let topic = group.topic;
+    state.refresh_activity(id);
+
+    let index = state.topics[&topic].partitions[partition.index()].facts();
+    let own = state.groups.get_mut(&id).expect("looked up above").partitions.make(partition.index());
+    let superseded = own.follow_comparisons(comparisons, &index);
+    state.retime(id, partition);
+
+    superseded.into_iter().for_each(|one| super::ends::record_superseded(state, id, partition, one, effects));
+    effects.push(Effect::GroupProgressed(id));
     Outcome::Done
 }
 

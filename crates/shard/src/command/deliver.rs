@@ -1,10 +1,10 @@
-//! The commands `Deliver` and `LookAhead`, and their encoding.
+//! The commands `Deliver`, `LookAhead` and `ComparedKeys`, and their encoding.
 
 use super::STEPS_MAX;
 use super::codec::{CommandError, Fields};
 use super::field::{Field, fields};
 use bytes::{BufMut, BytesMut};
-use mortarmq_delivery::MessageMeta;
+use mortarmq_delivery::{Comparison, MessageMeta};
 use mortarmq_types::{GroupId, KeyHash, MemberId, Partition, Seq};
 
 /// Leases a group's next messages to a consumer. It names no sequences: apply chooses the messages.
@@ -33,6 +33,18 @@ pub struct LookAhead {
 }
 
 fields!(LookAhead { group, partition, range });
+
+/// Tells a group which messages with one key hash have the same key. The leader has read that from their records.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ComparedKeys {
+    /// The group.
+    pub group: GroupId,
+    pub partition: Partition,
+    pub comparisons: Vec<Comparison>,
+}
+
+fields!(ComparedKeys { group, partition, comparisons });
+fields!(Comparison { earlier, later, is_same });
 
 /// The terms on which messages are leased.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

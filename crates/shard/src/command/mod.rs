@@ -52,7 +52,7 @@ pub use catalog::{ChangeQueue, ChangeUser, CreateQueue, NextSchema, UserChange};
 pub use codec::CommandError;
 pub use dead_letters::{DeadLetter, DropDead, Redrive, RedriveFromStep, Rewind};
 pub use declare::Declare;
-pub use deliver::{Deliver, Grant, IndexRange, LeaseStyle, LookAhead, Take};
+pub use deliver::{ComparedKeys, Deliver, Grant, IndexRange, LeaseStyle, LookAhead, Take};
 pub use evict::Evict;
 pub use exchange::ExchangeCommand;
 pub use family::{FamilyCommand, MoveStep};
@@ -225,6 +225,8 @@ commands! {
     75 => PurgeTopic { topic: TopicIncarnation }, since 6;
     /// Seals the ids of all later messages.
     76 => SetIdKey(IdKey), since 6;
+    /// Drops the messages that a later one of the same key supersedes.
+    77 => ComparedKeys(ComparedKeys), since 6;
 }
 
 impl Command {
@@ -261,6 +263,7 @@ impl Command {
             | Self::Evict(_)
             | Self::EvictGroup { .. }
             | Self::LookAhead(_)
+            | Self::ComparedKeys(_)
             | Self::Member(_)
             | Self::Queue(_) => 3 * all + 5,
             Self::Publish(_) | Self::Route(_) | Self::Recurring(_) => OF_A_MESSAGE,

@@ -38,8 +38,6 @@ pub enum Section {
     Declarations,
     /// The jobs that have children or wait for others.
     Parents,
-    /// The digests of the keys of unique messages.
-    KeyDigests,
     /// The schedules.
     Recurring,
     /// The presets, and the sources of settings.
@@ -78,7 +76,6 @@ impl std::fmt::Display for Section {
             Self::Lifetimes => write!(formatter, "the lifetimes of temporary topics"),
             Self::Uniqueness => write!(formatter, "the uniqueness of messages"),
             Self::Parents => write!(formatter, "the parents"),
-            Self::KeyDigests => write!(formatter, "the digests of keys"),
             Self::Declarations => write!(formatter, "the declarations"),
             Self::Recurring => write!(formatter, "the schedules"),
             Self::Sources => write!(formatter, "the sources of settings"),
@@ -208,7 +205,6 @@ impl Section {
             Self::Declarations => (29, 0, 0),
             Self::Parents => (30, 0, 0),
             Self::JobIds => (31, 0, 0),
-            Self::KeyDigests => (32, 0, 0),
         };
         let mut tag = [kind; TAG_BYTES];
         tag[1..9].copy_from_slice(&u64::to_be_bytes(owner));

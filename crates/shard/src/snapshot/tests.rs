@@ -515,6 +515,7 @@ fn what_contradicts_another_section_is_refused() {
         let (window, schedule) = (IndexWindow::new(1), state.topics[&TOPIC].partitions[0].schedule.clone());
         let facts = IndexView {
             range: None,
+            trusts_hashes: false,
             window: &window,
             schedule: &schedule,
             returned: &Default::default(),

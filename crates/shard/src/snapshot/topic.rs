@@ -45,7 +45,6 @@
 //! An idempotency key is: hash (16), partition (2), sequence (8), commit index (8), index within the command (2), first use (8).
 
 pub mod declarations;
-pub mod key_digests;
 pub mod lifetimes;
 pub mod parents;
 pub mod uniqueness;
@@ -55,7 +54,6 @@ use super::section::{self, Body, NUMBER_MAX, Reader, Section, put_settings, put_
 use super::{SnapshotError, StateSnapshot, families};
 use crate::apply::empty_partition;
 use crate::idempotency::{FirstUse, IdempotencyKey, Keys};
-use crate::key_digests::KeyDigests;
 use crate::names::{check_topic_name_at, source_name};
 use crate::producer::{ProducerStream, Producers, Remembered, StreamKey};
 use crate::retention::Kept;
@@ -81,15 +79,13 @@ pub(super) fn put_extras(out: &mut BytesMut, snapshot: &StateSnapshot) {
     uniqueness::put(out, snapshot);
     declarations::put(out, snapshot);
     parents::put(out, snapshot);
-    key_digests::put(out, snapshot);
 }
 
 pub(super) fn take_extras(reader: &mut Reader, state: &mut State) -> Result<(), SnapshotError> {
     lifetimes::take(reader, state)?;
     uniqueness::take(reader, state)?;
     declarations::take(reader, state)?;
-    parents::take(reader, state)?;
-    key_digests::take(reader, state)
+    parents::take(reader, state)
 }
 
 /// Appends the sections of these topics. From version 4 on, that of a topic always has its clock offsets, and then one byte for
@@ -313,7 +309,6 @@ pub(super) fn take_partition(
         schedule,
         pins: Default::default(),
         kept,
-        key_digests: KeyDigests::new(),
         uniqueness: Default::default(),
     })
 }

@@ -130,6 +130,8 @@ pub struct IndexView<'a> {
     pub returned: &'a Returned,
     /// The partition's unique and distinct messages.
     pub uniqueness: &'a UniquenessRuns,
+    /// Set only before `Rule::KeysAreCompared`.
+    pub trusts_hashes: bool,
 }
 
 impl MessageIndex for IndexView<'_> {
@@ -168,6 +170,10 @@ impl MessageIndex for IndexView<'_> {
     fn uniqueness(&self, seq: Seq) -> Uniqueness {
         self.uniqueness.of(seq)
     }
+
+    fn trusts_hashes(&self) -> bool {
+        self.trusts_hashes
+    }
 }
 
 #[cfg(test)]
@@ -197,6 +203,7 @@ mod tests {
             schedule: &Schedule::default(),
             returned: &Returned::default(),
             uniqueness: &Default::default(),
+            trusts_hashes: false,
         };
         let sizes: Vec<Option<u32>> =
             (0..=6).map(|number| view.fact(Seq::new(number)).map(|fact| fact.size_bytes)).collect();

@@ -1,4 +1,4 @@
-//! The work that a `LookAhead` would find in a fair group.
+//! The work that the leader has to do for a fair group: looking ahead, and comparing keys.
 
 use mortarmq_types::{GroupId, Partition};
 
@@ -25,6 +25,13 @@ impl State {
             Some((partition, ahead + u64::from(behind))).filter(|(_, steps)| *steps > 0 && !own.is_repositioning())
         };
         group.pending_partitions(topic).numbers().filter_map(steps_in).collect()
+    }
+
+    /// The partitions in which a group waits for the leader to compare keys.
+    pub fn awaited_comparisons(&self, id: GroupId) -> impl Iterator<Item = Partition> {
+        let group = self.groups.get(&id).filter(|group| group.settings.takes_turns());
+        let made = group.into_iter().flat_map(|group| group.partitions.made());
+        made.filter(|(_, own)| own.awaits_comparisons()).map(|(number, _)| Partition::from_index(number))
     }
 
     /// Whether a fair group has due messages to take in, or messages that may supersede others. Neither needs index entries.

@@ -54,7 +54,6 @@ use crate::family::Move;
 use crate::family::ties::Ties;
 use crate::forwarding::Forwarding;
 use crate::idempotency::Keys;
-use crate::key_digests::KeyDigests;
 use crate::move_task::MoveTasks;
 use crate::names::{dead_letter_name, lower_case_name, name_key, source_name};
 use crate::nodes::NodeTable;
@@ -254,7 +253,6 @@ pub struct PartitionState {
     /// The retention state.
     pub kept: Kept,
     pub(crate) uniqueness: UniquenessRuns,
-    pub(crate) key_digests: KeyDigests,
 }
 
 impl State {
@@ -403,6 +401,7 @@ impl PartitionState {
             schedule: &self.schedule,
             returned: &self.kept.returned,
             uniqueness: &self.uniqueness,
+            trusts_hashes: false,
         }
     }
 

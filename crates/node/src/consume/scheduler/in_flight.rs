@@ -91,6 +91,7 @@ impl Consumers {
         self.dispatch().woken.contains(&group)
             || self.dispatch().in_flight.get(&group).is_some_and(|found| found.is_woken)
             || engine.reads.is_reading_index(group)
+            || engine.base.state().awaited_comparisons(group).next().is_some()
     }
 }
 

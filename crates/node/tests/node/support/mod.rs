@@ -267,6 +267,7 @@ impl Rig {
             | ReadJob::Status(_)
             | ReadJob::Saved(_)
             | ReadJob::Since { .. }
+            | ReadJob::Keys { .. }
             | ReadJob::File { .. }
             | ReadJob::Piece { .. }
             | ReadJob::BackgroundWork(_)
@@ -457,7 +458,7 @@ impl Rig {
             ReadJob::Index { topic, partition, from, max } => {
                 self.reader.read_index(topic, partition, from, max as usize).map_or_else(failed, ReadResult::Index)
             }
-            ReadJob::RebuiltIndex { .. } | ReadJob::Status(_) | ReadJob::Saved(_) => {
+            ReadJob::RebuiltIndex { .. } | ReadJob::Status(_) | ReadJob::Saved(_) | ReadJob::Keys { .. } => {
                 mortarmq_node::drive::read(&self.reader, &job)
             }
             ReadJob::Since { topic, ends, time } => {

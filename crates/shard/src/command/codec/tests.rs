@@ -455,6 +455,19 @@ fn look_ahead_keeps_its_encoding() {
 }
 
 #[test]
+fn compared_keys_keep_their_encoding() {
+    let golden: &[u8] = b"\x4d\0\0\0\0\0\0\0\x07\0\x02\0\x01\0\0\0\0\0\0\0\x03\0\0\0\0\0\0\0\x05\x01";
+    let command = Command::ComparedKeys(crate::command::ComparedKeys {
+        group: GroupId::new(7),
+        partition: Partition::new(2),
+        comparisons: vec![mortarmq_delivery::Comparison { earlier: Seq::new(3), later: Seq::new(5), is_same: true }],
+    });
+
+    assert_eq!(super::decode(golden.into()), Ok(command));
+    assert!((0..golden.len()).all(|end| super::decode(golden[..end].into()).is_err()));
+}
+
+#[test]
 fn cluster_id_keeps_its_encoding() {
     let commands = [Command::SetClusterId(*b"0123456789abcdef")];
     let bytes = batch_of(&commands);

@@ -8,8 +8,8 @@ mod properties;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use mortarmq_delivery::{Death, DropReason, Front, JobState, MessageMeta};
-use mortarmq_shard::command::{CreateTopic, Deliver, Evict, Settle};
+use mortarmq_delivery::{Comparison, Death, DropReason, Front, JobState, MessageMeta};
+use mortarmq_shard::command::{ComparedKeys, CreateTopic, Deliver, Evict, Settle};
 use mortarmq_shard::ledger::LedgerKind;
 use mortarmq_shard::record::NewRecord;
 use mortarmq_shard::settings::{Preset, UNSET};
@@ -329,7 +329,30 @@ impl History {
         applied
     }
 
-    fn apply(&mut self, mut batch: BatchBuilder) -> Applied {
+    /// Applies a batch, and then the comparisons that the leader would add. No keys of these histories collide.
+    fn apply(&mut self, batch: BatchBuilder) -> Applied {
+        let mut applied = self.apply_alone(batch);
+        applied.effects.append(&mut self.compare_keys(|_, _| true).effects);
+        applied
+    }
+
+    fn compare_keys(&mut self, is_same: impl Fn(Seq, Seq) -> bool) -> Applied {
+        let (state, mut batch) = (self.shard.state(), BatchBuilder::default());
+        for &group in state.topics.values().flat_map(|topic| topic.groups.values()) {
+            for partition in state.awaited_comparisons(group) {
+                let pairs = state.groups[&group].partitions[partition.index()].uncompared_pairs();
+                let compare = |(earlier, later)| Comparison { earlier, later, is_same: is_same(earlier, later) };
+                batch.add(&Command::ComparedKeys(ComparedKeys {
+                    group,
+                    partition,
+                    comparisons: pairs.map(compare).collect(),
+                }));
+            }
+        }
+        if batch.is_empty() { Applied::default() } else { self.apply_alone(batch) }
+    }
+
+    fn apply_alone(&mut self, mut batch: BatchBuilder) -> Applied {
         let stamp = BatchTime { time: self.now, gap_ms: 0, wall: WallTime::new(1) };
         let applied = self.shard.apply(batch.close(stamp), Epoch::new(1)).unwrap();
         self.shard.check();

@@ -84,6 +84,28 @@ fn last_value_runs_once_after_a_running_job() {
 }
 
 #[test]
+fn key_supersedes_none_that_only_shares_its_hash() {
+    let [key, colliding] = [
+        "n6mj3zucrnx8y9tp126x5xbybatxbcxmqx79q7bbb22cv1kkfvcpy2hv13pajo5iovcysuo8cx21bzb1vzhm4xu769",
+        "n6mj3g4nh31bp0echyu2cw81satxbc0ulei9q7bbb22cvflcxbcpy2hv13pa82mkhv16ha55oihw89nbxzrsbxu769",
+    ];
+    let (_cluster, api) = Cluster::single();
+    let jobs = api.create("jobs", json!({}));
+    let publish = |first: u64| {
+        let messages = [key, key, colliding].into_iter().zip(first..);
+        jobs.produce_batch(messages.map(|(key, payload)| json!({"key": key, "payload": payload})).collect::<Value>())
+            .expect(202);
+    };
+
+    // Once as a backlog from before the setting, and once with it.
+    publish(0);
+    set(&api, "default", json!({"keep_latest": true}));
+    assert_eq!(payloads(&jobs.drain("")), [1, 2]);
+    publish(3);
+    assert_eq!(payloads(&jobs.drain("")), [4, 5]);
+}
+
+#[test]
 fn delays_make_an_inactivity_timer() {
     let (_cluster, api) = Cluster::single();
     let jobs = create(&api, json!({}));

@@ -428,7 +428,9 @@ impl Model {
             Command::DropDead(drop) => self.drop_dead(drop, seen),
             Command::ChangeJob(change) => self.change_job(change, seen),
             Command::Trim(trim) => self.trim(trim, seen),
-            Command::LookAhead(_) => unreachable!("`contract::eviction` has the histories with fair groups"),
+            Command::LookAhead(_) | Command::ComparedKeys(_) => {
+                unreachable!("`contract::eviction` has the histories with fair groups")
+            }
             Command::Evict(_) | Command::EvictGroup { .. } | Command::SetRoom { .. } | Command::Forward(_) => {
                 unreachable!("`contract::eviction` has the histories with queue limits")
             }

@@ -62,41 +62,52 @@ fn p4_only_unique_jobs_are_superseded() {
 
 #[test]
 fn p4_job_supersedes_none_of_another_key_with_its_hash() {
+    for (apply_version, delay_ms, kept) in [(5, 0, &[3][..]), (6, 0, &[2, 3]), (6, DAY_MS, &[2, 3])] {
+        assert_eq!(kept_of_colliding(apply_version, delay_ms), kept, "version {apply_version}");
+    }
+}
+
+/// The jobs that still wait, of two with one key and a third whose key has the same hash.
+fn kept_of_colliding(apply_version: u32, delay_ms: u64) -> Vec<u64> {
     let [key, colliding] = [
         "n6mj3zucrnx8y9tp126x5xbybatxbcxmqx79q7bbb22cv1kkfvcpy2hv13pajo5iovcysuo8cx21bzb1vzhm4xu769",
         "n6mj3g4nh31bp0echyu2cw81satxbc0ulei9q7bbb22cvflcxbcpy2hv13pa82mkhv16ha55oihw89nbxzrsbxu769",
     ];
     assert_eq!(key_hash(key.as_bytes()), key_hash(colliding.as_bytes()));
 
-    for (apply_version, delay_ms, kept) in [(5, 0, 1), (6, 0, 2), (6, DAY_MS, 2)] {
-        let mut task = Task::new(0, apply_version);
-        task.history.run(&create_group("default"));
-        for key in [key, key, colliding] {
-            task.history.apply(publish(key.as_bytes(), true, Times { delay_ms, ttl_ms: 0 }));
-            task.look_ahead();
-            task.history.shard = restart(&task.history.shard).unwrap();
-        }
-
-        let waits = |seq: &u64| !task.state(Seq::new(*seq)).has_ended();
-        assert_eq!((1..=3).filter(waits).collect::<Vec<_>>(), [2, 3][2 - kept..], "version {apply_version}");
-        assert_movable(&task.history.shard);
+    let mut task = Task::new(0, apply_version);
+    task.history.run(&create_group("default"));
+    for (seq, key) in (1..).zip([key, key, colliding]) {
+        task.jobs.insert(Seq::new(seq), Job { key: (key == colliding).into(), is_unique: true });
+        task.history.apply(publish(key.as_bytes(), true, Times { delay_ms, ttl_ms: 0 }));
     }
+    task.run_alone(&task.look_ahead_command());
+    task.history.shard = restart(&task.history.shard).unwrap();
+    assert_movable(&task.history.shard);
+
+    task.history.compare_keys(|_, later| later.get() != 3);
+    (1..=3).filter(|seq| !task.state(Seq::new(*seq)).has_ended()).collect()
 }
 
 #[test]
-fn digests_of_settled_keys_are_dropped() {
+fn lease_waits_for_one_comparison_however_often_its_key_is_published() {
     let mut task = Task::new(0, 6);
     task.history.run(&create_group("default"));
-    let mut sizes = Vec::new();
-    for number in 0..400 {
-        task.history.apply(publish(format!("sha256:{number:064x}").as_bytes(), true, Times { delay_ms: 0, ttl_ms: 0 }));
-        task.take();
-        let (partition, first_seq, first_delivery) = task.history.leases.pop().unwrap();
-        let items = vec![SettleItem { partition, first_seq, first_delivery, count: 1, kind: SettleKind::Ack }];
-        task.run(&Command::Settle(Settle { group: QUEUE, items }));
-        sizes.push(task.history.topic().partitions[0].key_digest_count());
-    }
-    assert_eq!(sizes.iter().max(), Some(&1));
+    let job = Job { key: b'a', is_unique: true };
+    let take = |task: &mut Task, published: usize| {
+        for _ in 0..published {
+            task.jobs.insert(task.history.topic().partitions[0].last_seq.next(), job);
+            task.history.apply_alone(job.publish(Times { delay_ms: 0, ttl_ms: 0 }));
+        }
+        task.run_alone(&task.take_command());
+        task.history.shard = restart(&task.history.shard).unwrap();
+        task.history.compare_keys(|_, _| true);
+        task.history.leases.last().map(|(_, seq, _)| seq.get())
+    };
+
+    assert_eq!(take(&mut task, 3), None);
+    assert_eq!(take(&mut task, 1), Some(3));
+    assert!(task.broken.is_empty());
 }
 
 #[test]
@@ -121,6 +132,11 @@ fn planted_bugs_in_uniqueness_are_caught() {
         mutants::choose(None);
         assert!(is_caught, "{bug:?}");
     }
+
+    mutants::choose(Some(Mutant::OtherKeySuperseded));
+    let kept = kept_of_colliding(6, 0);
+    mutants::choose(None);
+    assert_eq!(kept, [3]);
 }
 
 impl Task {
@@ -133,6 +149,11 @@ impl Task {
         task.run(&create_group("default"));
 
         for _ in 0..100 {
+            // The step comes between a scan and the comparison of what that has found.
+            if task.history.rng.one_in(4) {
+                task.enqueue();
+                task.run_alone(&task.look_ahead_command());
+            }
             task.step();
             let applied = task.look_ahead();
             task.check_drops(&applied);
@@ -154,8 +175,22 @@ impl Task {
     }
 
     fn look_ahead(&mut self) -> Applied {
+        self.history.run(&self.look_ahead_command())
+    }
+
+    fn look_ahead_command(&self) -> Command {
         let range = Some(self.history.range(Partition::ZERO));
-        self.history.run(&Command::LookAhead(LookAhead { group: QUEUE, partition: Partition::ZERO, range }))
+        Command::LookAhead(LookAhead { group: QUEUE, partition: Partition::ZERO, range })
+    }
+
+    fn take_command(&self) -> Command {
+        Command::Deliver(Deliver {
+            group: QUEUE,
+            member: MemberId::new(self.history.shard.state().commit_index.get()),
+            grant: Grant::Take(Take::default()),
+            max_messages: 3,
+            range: Some(self.history.range(Partition::ZERO)),
+        })
     }
 
     fn step(&mut self) {
@@ -200,14 +235,10 @@ impl Task {
     fn take(&mut self) {
         loop {
             let before = self.history.leases.len();
-            self.run(&Command::Deliver(Deliver {
-                group: QUEUE,
-                member: MemberId::new(self.history.shard.state().commit_index.get()),
-                grant: Grant::Take(Take::default()),
-                max_messages: 3,
-                range: Some(self.history.range(Partition::ZERO)),
-            }));
-            if self.history.leases.len() == before {
+            self.run_alone(&self.take_command());
+            let compared = self.history.compare_keys(|_, _| true);
+            self.check_drops(&compared);
+            if self.history.leases.len() == before && compared.outcomes.is_empty() {
                 break;
             }
         }
@@ -238,6 +269,14 @@ impl Task {
 
     fn run(&mut self, command: &Command) {
         let applied = self.history.run(command);
+        self.check_drops(&applied);
+    }
+
+    /// Runs a command, and leaves the comparisons that it asks for open.
+    fn run_alone(&mut self, command: &Command) {
+        let mut batch = BatchBuilder::default();
+        batch.add(command);
+        let applied = self.history.apply_alone(batch);
         self.check_drops(&applied);
     }
 
