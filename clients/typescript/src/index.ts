@@ -30,4 +30,4 @@ export {
 } from "./message.js";
 export type { ClientOptions } from "./nodes.js";
 export type * from "./views.js";
-export { Worker, type Handler, type RunOptions, type WorkerOptions } from "./worker.js";
+export { Worker, type Handler, type RunOptions, type WorkerOptions } from "./worker/index.js";

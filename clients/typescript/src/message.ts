@@ -77,6 +77,10 @@ export interface DeliveryFields extends MessageFields {
   delivery_id: number | string;
 }
 
+export interface LeaseFields extends DeliveryFields {
+  lease_ms: number;
+}
+
 /** A stored message. A key or header that is not UTF-8 is decoded as Latin-1. */
 export class Message {
   /** Names the job in any call. */

@@ -11,11 +11,11 @@ import { inspect, types } from "node:util";
 import type { Pool, PoolClient } from "pg";
 
 import { checkNames, checkNoOptions, isObject, parseExactly } from "./checks.js";
-import { findMistake, markOutage, SetupError } from "./consumer/handler.js";
 import { Reject } from "./errors.js";
 import { checkNotPostponed, Publish, type Delivery } from "./message.js";
 import { encodeRow, insert, type Connection, type OutboxOptions } from "./outbox.js";
 import { currentAttempt } from "./runner/attempt.js";
+import { findMistake, markOutage, SetupError } from "./runner/handler.js";
 import { findTransactionControl } from "./sql.js";
 import { copyAsJson } from "./tasks/json.js";
 import { deriveKey } from "./tasks/key.js";

@@ -353,6 +353,9 @@ function parseJson(text: string): Body | undefined {
 const REPEAT_WINDOW_MS = 50_000;
 /** The broker may hang up on a larger request. That is an unknown outcome, which a worker would repeat forever. */
 export const BATCH_BYTES_MAX = 16 * 2 ** 20;
+/** The broker's limit on the messages that one request leases or settles. */
+export const BATCH_MAX = 100;
+export const LEASE_MIN_MS = 1000;
 const FIRST_PAUSE_MS = 20;
 const TLS_REMEDY =
   "Start Node.js with the broker's CA certificate in NODE_EXTRA_CA_CERTS, and use a host name that it covers.";

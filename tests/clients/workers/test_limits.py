@@ -11,7 +11,7 @@ from .sites import CLIENTS
 LIMITS = [
     ("tasks._worker.state:BLOCKED_AFTER", "dispatcher/slots:BLOCKED_MS", 1000),
     ("tasks._worker.state:BLOCKED_LEASES_MAX", "command/runner-state:BLOCKED_LEASES_MAX", 1),
-    ("tasks._worker.state:STOP_TIMEOUT", "consumer/index:CANCELLATION_MS", 1000),
+    ("tasks._worker.state:STOP_TIMEOUT", "dispatcher/protocol:CANCELLATION_MS", 1000),
     ("tasks._worker.dispatcher:_START_TIMEOUT", "dispatcher/protocol:START_WAIT_MS", 1000),
     ("tasks._worker.dispatcher:_WAITING_MAX", "dispatcher/dispatcher:WAITING_MAX", 1),
     ("tasks._worker.dispatcher:_SUSPECTS_MAX", "dispatcher/jobs:SUSPECTS_MAX", 1),

@@ -6,9 +6,8 @@ import { setTimeout as sleep } from "node:timers/promises";
 import { Worker as Thread } from "node:worker_threads";
 
 import { nodesOf } from "../client/index.js";
-import { CANCELLATION_MS } from "../consumer/index.js";
 import { Log, writeRecord, type LogRecord } from "../dispatcher/log.js";
-import { monotonicMs, type Report } from "../dispatcher/protocol.js";
+import { CANCELLATION_MS, monotonicMs, type Report } from "../dispatcher/protocol.js";
 import { HEARTBEAT_MS } from "../dispatcher/slots.js";
 import { exchange, transportInUse } from "../http.js";
 import { originOf, type SystemError } from "../request.js";

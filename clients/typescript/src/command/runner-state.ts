@@ -2,10 +2,9 @@
 
 import assert from "node:assert";
 
-import { CANCELLATION_MS } from "../consumer/index.js";
 import type { Job, Jobs } from "../dispatcher/jobs.js";
 import type { Log } from "../dispatcher/log.js";
-import { monotonicMs, RELEASE, START_WAIT_MS } from "../dispatcher/protocol.js";
+import { CANCELLATION_MS, monotonicMs, RELEASE, START_WAIT_MS } from "../dispatcher/protocol.js";
 import { describeInterruption, Slots } from "../dispatcher/slots.js";
 import type { ChildMessage } from "./protocol.js";
 import type { Subprocess } from "./subprocess.js";

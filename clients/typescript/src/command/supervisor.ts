@@ -1,9 +1,9 @@
 /** The command's parent. It runs the dispatcher and never imports the app, so no job can stop it. */
 
-import { CANCELLATION_MS } from "../consumer/index.js";
 import type { Declaration } from "../dispatcher/declarer.js";
 import { Jobs } from "../dispatcher/jobs.js";
 import { Lanes } from "../dispatcher/lanes.js";
+import { CANCELLATION_MS } from "../dispatcher/protocol.js";
 import { MortarMQError } from "../errors.js";
 import { Nodes } from "../nodes.js";
 import { logOutages } from "../outage.js";

@@ -8,17 +8,18 @@ import { setMaxListeners } from "node:events";
 import { setImmediate as nextTurn, setTimeout as sleep } from "node:timers/promises";
 
 import { UnreachableError, type MortarMQError } from "../errors.js";
-import { Conditions } from "./conditions.js";
+import { Conditions } from "../dispatcher/conditions.js";
+import { CANCELLATION_MS } from "../dispatcher/protocol.js";
 import { GroupSettings } from "./group.js";
-import { ACK, BATCH_MAX, COMMITTED, Lease, LEASE_MIN_MS, Leases, RELEASE, type Settlement } from "./leases.js";
+import { ACK, COMMITTED, Lease, Leases, RELEASE, type Settlement } from "./leases.js";
 import { encodeBatch, type Publish } from "../message.js";
 import { workerHeaders, type Nodes } from "../nodes.js";
 import { backOff } from "../outage.js";
-import { isTransient, path, send, transaction, type Request } from "../request.js";
+import { BATCH_MAX, isTransient, LEASE_MIN_MS, path, send, transaction, type Request } from "../request.js";
 import { Standby } from "../standby/index.js";
 import type { Received, ResponseBody } from "../standby/protocol.js";
 import { Timeout } from "../timeout.js";
-import { transact } from "./transaction.js";
+import { transact } from "../runner/transaction.js";
 
 export interface Options {
   topic: string;
@@ -418,9 +419,7 @@ const POLL_WAIT_MS = 1000;
 const TICK_MS = 50;
 /** How long a settlement waits for others to share its request. */
 const LINGER_MS = 2;
-/** How long handlers get to end after the grace period or their timeout. */
-export const CANCELLATION_MS = 1000;
 /** How long a worker only polls after a settlement has failed to receive, as in an outage. */
 const POLL_ONLY_MS = 10_000;
 /** Without a timeout, a handler is reported after this many lease lengths. */
-export const SLOW_LEASES = 10;
+const SLOW_LEASES = 10;

@@ -3,12 +3,9 @@
 import { isDeepStrictEqual } from "node:util";
 
 import { LeaseLostError, type HandlerTimeoutError } from "../errors.js";
-import { Delivery, type DeliveryFields } from "../message.js";
+import { Delivery, type LeaseFields } from "../message.js";
+import { BATCH_MAX } from "../request.js";
 import type { SharedLeases } from "../standby/pages.js";
-
-/** The broker's limit on the messages of one consume or ack. */
-export const BATCH_MAX = 100;
-export const LEASE_MIN_MS = 1000;
 
 /** The query parameters of an ack. */
 export type Settlement = {
@@ -20,10 +17,6 @@ export const ACK: Settlement = { settle: "ack" };
 export const RELEASE: Settlement = { settle: "release" };
 /** A transaction has acked the message, so there is nothing to send. */
 export const COMMITTED: Settlement = { settle: "ack" };
-
-export interface LeaseFields extends DeliveryFields {
-  lease_ms: number;
-}
 
 export class Lease {
   readonly message: Delivery;

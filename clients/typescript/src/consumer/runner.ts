@@ -3,12 +3,13 @@
 import { AsyncResource } from "node:async_hooks";
 import { setTimeout as sleep } from "node:timers/promises";
 
+import { CANCELLATION_MS } from "../dispatcher/protocol.js";
 import { HandlerTimeoutError } from "../errors.js";
 import { checkNotPostponed, Publish, inherited, type Delivery } from "../message.js";
 import type { Nodes } from "../nodes.js";
 import { Timeout } from "../timeout.js";
-import { findMistake, isOutage, SetupError } from "./handler.js";
-import { CANCELLATION_MS, Consumer, type Options } from "./index.js";
+import { findMistake, isOutage, SetupError } from "../runner/handler.js";
+import { Consumer, type Options } from "./index.js";
 import { ACK, RELEASE, type Lease, type Settlement } from "./leases.js";
 
 /** A handler, and what its outcomes mean. */

@@ -5,13 +5,13 @@
 
 import { randomUUID } from "node:crypto";
 
-import { Conditions } from "../consumer/conditions.js";
 import { ForbiddenError, InvalidRequestError, MortarMQError } from "../errors.js";
 import { workerHeaders, type Nodes } from "../nodes.js";
 import { outageLogOf } from "../outage.js";
 import { errorOfResponse, send, type Request } from "../request.js";
 import type { Standby } from "../standby/index.js";
 import { Timeout } from "../timeout.js";
+import { Conditions } from "./conditions.js";
 import type { Log } from "./log.js";
 import { isOutageOfRoute, isTemporary, type Outcome } from "./route.js";
 

@@ -1,6 +1,6 @@
 /** Decides which tasks a dispatcher asks for, and deals with those that the broker cannot serve. */
 
-import { BATCH_MAX } from "../consumer/leases.js";
+import { BATCH_MAX } from "../request.js";
 import type { Dispatcher } from "./dispatcher.js";
 import type { Jobs } from "./jobs.js";
 import type { Log } from "./log.js";

@@ -9,19 +9,18 @@
 import { setMaxListeners } from "node:events";
 import { setImmediate as nextTurn, setTimeout as sleep } from "node:timers/promises";
 
-import { Conditions } from "../consumer/conditions.js";
-import { CANCELLATION_MS, SLOW_LEASES } from "../consumer/index.js";
-import { BATCH_MAX, LEASE_MIN_MS } from "../consumer/leases.js";
 import type { MortarMQError } from "../errors.js";
 import type { Nodes } from "../nodes.js";
 import { backOff, outageLogOf } from "../outage.js";
+import { BATCH_MAX, LEASE_MIN_MS } from "../request.js";
 import type { Standby } from "../standby/index.js";
+import { Conditions } from "./conditions.js";
 import { Declarer, type Declaration } from "./declarer.js";
 import type { Dispatcher } from "./dispatcher.js";
 import { Intake } from "./intake.js";
 import type { Job, Jobs } from "./jobs.js";
 import type { Log } from "./log.js";
-import { RELEASE, type Interruption } from "./protocol.js";
+import { CANCELLATION_MS, RELEASE, type Interruption } from "./protocol.js";
 import { Renewer } from "./renewer.js";
 import { fitIntoRequest, isOutageOfRoute, isTemporary, WorkRoute } from "./route.js";
 import type { Outcome, Receive, WorkResponse } from "./route.js";
@@ -469,3 +468,5 @@ const EMPTY_POLL_MS = 50;
 const RETRY_MS = 100;
 /** How long after the end of its wait the last poll may still respond. */
 const LAST_POLL_MS = 2000;
+/** Without a timeout, a job is reported after this many lease lengths. */
+const SLOW_LEASES = 10;

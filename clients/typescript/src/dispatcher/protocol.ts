@@ -1,6 +1,6 @@
 /** The messages between a dispatcher and its runners. They are JSON, because a runner can be in another process. */
 
-import type { LeaseFields } from "../consumer/leases.js";
+import type { LeaseFields } from "../message.js";
 import type { Request } from "../request.js";
 
 /** What a dispatcher knows of a task. The `onDead` handlers of a task are one more task, which reads its dead letters. */
@@ -96,6 +96,8 @@ export const RELEASE: Settlement = { action: "release" };
 
 /** How long a job waits for a blocked event loop before it is left to another process or worker. */
 export const START_WAIT_MS = 1000;
+/** How long a job gets to end after it was told to stop. */
+export const CANCELLATION_MS = 1000;
 
 /** In Bun and Deno, each process has its own origin, so the command converts the times of an order. */
 export function monotonicMs(): number {

@@ -1,6 +1,6 @@
 /** Renews the leases of a dispatcher, and stops the jobs whose leases are lost or canceled. */
 
-import { BATCH_MAX, LEASE_MIN_MS } from "../consumer/leases.js";
+import { BATCH_MAX, LEASE_MIN_MS } from "../request.js";
 import type { Standby } from "../standby/index.js";
 import type { Job, Jobs } from "./jobs.js";
 import type { Log } from "./log.js";

@@ -1,9 +1,8 @@
 /** The jobs of one runner, as the dispatcher sees them. There is no I/O here. */
 
-import { CANCELLATION_MS } from "../consumer/index.js";
 import type { Job, Jobs } from "./jobs.js";
 import type { Log } from "./log.js";
-import { monotonicMs, RELEASE, restartAttempts, timeoutReason } from "./protocol.js";
+import { CANCELLATION_MS, monotonicMs, RELEASE, restartAttempts, timeoutReason } from "./protocol.js";
 import type { Interruption, Order, Report, Settlement } from "./protocol.js";
 
 export class Slots {

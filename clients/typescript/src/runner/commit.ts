@@ -1,6 +1,5 @@
 /** Acks a job and stores the jobs that it has produced, in one commit. */
 
-import { transact } from "../consumer/transaction.js";
 import type { Log } from "../dispatcher/log.js";
 import { RELEASE, subjectOf, type Settlement } from "../dispatcher/protocol.js";
 import { encodeBatch, Publish } from "../message.js";
@@ -11,6 +10,7 @@ import type { Attempt } from "./attempt.js";
 import { waitForBroker } from "./broker-wait.js";
 import type { FollowUps } from "./follow-ups.js";
 import { ACK, settleResult } from "./settlement.js";
+import { transact } from "./transaction.js";
 
 /** What a transaction stores. */
 export interface Output {

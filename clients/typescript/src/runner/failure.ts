@@ -3,7 +3,7 @@
 import { inspect } from "node:util";
 
 import { isError } from "../checks.js";
-import { truncate } from "../consumer/handler.js";
+import { truncate } from "./handler.js";
 
 /** The most that the broker keeps of an error, in bytes. */
 export const STORED_MAX = 4096;

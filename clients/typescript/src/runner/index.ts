@@ -4,7 +4,6 @@ import { AsyncResource } from "node:async_hooks";
 import { setMaxListeners } from "node:events";
 import { setTimeout as sleep } from "node:timers/promises";
 
-import { findMistake, isOutage } from "../consumer/handler.js";
 import { BUSY_MAX_MS, OUTAGE_PAUSE_MS } from "../consumer/runner.js";
 import { isFatal, monotonicMs, RELEASE, timeoutReason } from "../dispatcher/protocol.js";
 import type { Interruption, JobFields, Order, Settlement } from "../dispatcher/protocol.js";
@@ -14,6 +13,7 @@ import type { Nodes } from "../nodes.js";
 import { Attempt, currentAttempt, type Services, type Work } from "./attempt.js";
 import { checkOneOutput, commit, outputOf } from "./commit.js";
 import { summarize } from "./failure.js";
+import { findMistake, isOutage } from "./handler.js";
 import { surround, type Middleware } from "./middleware.js";
 import { ACK, isPlannedRetry, settleError, settleResult } from "./settlement.js";
 

@@ -1,8 +1,8 @@
 /** Middleware: functions that surround an attempt. */
 
 import { isObject, kindOf } from "../checks.js";
-import { isVerdict } from "../consumer/handler.js";
 import type { RunningJob } from "../tasks/task.js";
+import { isVerdict } from "./handler.js";
 
 /**
  * Surrounds every attempt, and must await or return one call of `next`.

@@ -1,12 +1,12 @@
 /** Turns the result or the error of a job's function into its settlement. */
 
 import { isError } from "../checks.js";
-import { failureSettlement, truncate } from "../consumer/handler.js";
 import type { Log } from "../dispatcher/log.js";
 import { subjectOf, type JobFields, type Settlement } from "../dispatcher/protocol.js";
 import { Postpone, Retry } from "../errors.js";
 import { copyOutput, VALUE_MAX } from "../tasks/json.js";
 import { describeFailure, STORED_MAX, summarize, UNDESCRIBABLE } from "./failure.js";
+import { failureSettlement, truncate } from "./handler.js";
 
 /** The job has done its work, so a result that cannot be stored must not make it run again. */
 export function settleResult(job: JobFields, result: unknown, log: Log): Settlement {

@@ -1,14 +1,12 @@
 /** The requests of a job's steps. They outlast trouble at the broker, until the job must stop. */
 
 import { nodesOf, type Client } from "../client/index.js";
-import { CANCELLATION_MS } from "../consumer/index.js";
-import { LEASE_MIN_MS } from "../consumer/leases.js";
 import type { Log } from "../dispatcher/log.js";
-import { monotonicMs, subjectOf, type Write } from "../dispatcher/protocol.js";
+import { CANCELLATION_MS, monotonicMs, subjectOf, type Write } from "../dispatcher/protocol.js";
 import { HEARTBEAT_MS } from "../dispatcher/slots.js";
 import { MortarMQError, StaleLeaseError } from "../errors.js";
 import { backOff } from "../outage.js";
-import { isFromProxy, isTransient, path, send, type Request } from "../request.js";
+import { isFromProxy, isTransient, LEASE_MIN_MS, path, send, type Request } from "../request.js";
 import type { Attempt } from "./attempt.js";
 import { waitForBroker } from "./broker-wait.js";
 

@@ -1,6 +1,6 @@
 /** The leases of a worker, in memory that both threads see. A message to the thread would cost more than a short job. */
 
-import type { LeaseFields } from "../consumer/leases.js";
+import type { LeaseFields } from "../message.js";
 
 /** A page of leases, with one slot for each. A slot counts once it has a deadline. */
 export interface SharedLeases {

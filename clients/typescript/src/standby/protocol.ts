@@ -2,9 +2,9 @@
 
 import type { MessagePort } from "node:worker_threads";
 
-import { LEASE_MIN_MS, type LeaseFields } from "../consumer/leases.js";
+import type { LeaseFields } from "../message.js";
 import type { Nodes } from "../nodes.js";
-import { send, type Request } from "../request.js";
+import { LEASE_MIN_MS, send, type Request } from "../request.js";
 import type { Pages, Slots } from "./pages.js";
 
 /** Introduces a worker to the thread. */

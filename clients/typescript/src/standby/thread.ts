@@ -4,9 +4,8 @@ import { setTimeout as sleep } from "node:timers/promises";
 import { parentPort } from "node:worker_threads";
 
 import { MortarMQError } from "../errors.js";
-import { BATCH_MAX } from "../consumer/leases.js";
 import { Nodes } from "../nodes.js";
-import { path, send } from "../request.js";
+import { BATCH_MAX, path, send } from "../request.js";
 import { handleAt, Pages, type SharedLeases } from "./pages.js";
 import { claim, clockOrigin, poll } from "./protocol.js";
 import type { Delegation, Heartbeat, Received, Registration, StandbyTopic } from "./protocol.js";

@@ -1,12 +1,12 @@
 /** The `onDead` handlers of a task. A worker runs them as one more task, whose jobs are the dead letters. */
 
 import type { Client } from "../../client/index.js";
-import { findMistake } from "../../consumer/handler.js";
 import type { Log } from "../../dispatcher/log.js";
 import { deadLetterTopicOf, type DeathFields, type TaskInfo } from "../../dispatcher/protocol.js";
 import { Reject } from "../../errors.js";
 import { Publish } from "../../message.js";
 import type { Attempt, Work } from "../../runner/attempt.js";
+import { findMistake } from "../../runner/handler.js";
 import { JobHandle } from "../job.js";
 import { decodeInput } from "../listing.js";
 import { GROUP } from "../options.js";

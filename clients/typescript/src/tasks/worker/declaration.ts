@@ -4,8 +4,8 @@ import { readFile, realpath } from "node:fs/promises";
 import { basename, dirname, join, relative, resolve } from "node:path";
 
 import { scheduleRequest } from "../../client/schedules.js";
-import { truncate } from "../../consumer/handler.js";
 import type { Declaration } from "../../dispatcher/declarer.js";
+import { truncate } from "../../runner/handler.js";
 import { encodeInput } from "../input.js";
 import { deriveKey } from "../key.js";
 import { headersOf, isUnique, settingsOf } from "../options.js";

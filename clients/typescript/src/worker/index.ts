@@ -2,15 +2,16 @@
 
 import { inspect } from "node:util";
 
-import { checkNames, isError, isIntegerIn, withoutNull } from "./checks.js";
-import { nodesOf, type Client } from "./client/index.js";
-import { failureSettlement, isVerdict, truncate } from "./consumer/handler.js";
-import type { Consumer, Options } from "./consumer/index.js";
-import { LEASE_MIN_MS, type Settlement } from "./consumer/leases.js";
-import { Runner, type Work } from "./consumer/runner.js";
-import { Postpone } from "./errors.js";
-import type { Delivery } from "./message.js";
-import { shareClasses } from "./copies.js";
+import { checkNames, isError, isIntegerIn, withoutNull } from "../checks.js";
+import { nodesOf, type Client } from "../client/index.js";
+import type { Consumer, Options } from "../consumer/index.js";
+import type { Settlement } from "../consumer/leases.js";
+import { Runner, type Work } from "../consumer/runner.js";
+import { Postpone } from "../errors.js";
+import type { Delivery } from "../message.js";
+import { shareClasses } from "../copies.js";
+import { LEASE_MIN_MS } from "../request.js";
+import { failureSettlement, isVerdict, truncate } from "../runner/handler.js";
 
 /** Its return acks the message, and an exception nacks it. See also `Publish`, `Reject`, `Retry` and `Postpone`. */
 export type Handler = (message: Delivery) => unknown;

@@ -6,7 +6,7 @@ import { isError } from "../checks.js";
 import { Postpone, Reject, Retry } from "../errors.js";
 import { Publish } from "../message.js";
 import { shareClasses, shared } from "../copies.js";
-import type { Settlement } from "./leases.js";
+import type { Settlement } from "../consumer/leases.js";
 
 /** Whether a handler has thrown the error to choose its settlement. */
 export function isVerdict(error: unknown): error is Postpone | Reject | Retry {
