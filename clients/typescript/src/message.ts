@@ -207,6 +207,11 @@ export interface DeadLetter {
 /** The message whose handler is running, if it has a trace context, which publishes copy, or a `message-id`. */
 export const inherited = shared("inherited", () => new AsyncLocalStorage<Message | undefined>());
 
+/** Runs a handler. Each storage slows down every promise of the process, so `inherited` stays off until it is needed. */
+export function inheritFrom<T>(message: Message, run: () => T): T {
+  return inherited.run((message.traceparent ?? message.headers["message-id"]) === undefined ? undefined : message, run);
+}
+
 export const PUBLISH_OPTIONS = ["key", "headers", "delayMs", "ttlMs", "priority", "idempotencyKey"] as const;
 const MESSAGE_FIELDS = ["value", ...PUBLISH_OPTIONS] as const;
 

@@ -8,7 +8,7 @@ import { HandlerTimeoutError } from "../errors.js";
 import { checkNotPostponed, Publish, inherited, type Delivery } from "../message.js";
 import type { Nodes } from "../nodes.js";
 import { Timeout } from "../timeout.js";
-import { findMistake, isOutage, SetupError } from "../runner/handler.js";
+import { findMistake, isOutage, OUTAGE_PAUSE_MS, SetupError } from "../runner/handler.js";
 import { Consumer, type Options } from "./index.js";
 import { ACK, RELEASE, type Lease, type Settlement } from "./leases.js";
 
@@ -152,6 +152,4 @@ function endsWithin(running: Promise<unknown>, limitMs: number): Promise<boolean
 /** Beyond `concurrency`. Each may hold memory and sockets, which only the end of the process frees. */
 const ABANDONED_MAX = 100;
 /** How long handlers are started without a turn of the event loop. */
-export const BUSY_MAX_MS = 10;
-/** A released message returns at once, so the worker holds it this long while the database is unavailable. */
-export const OUTAGE_PAUSE_MS = 1000;
+const BUSY_MAX_MS = 10;

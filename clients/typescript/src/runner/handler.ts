@@ -60,6 +60,8 @@ export function isOutage(error: unknown): boolean {
 }
 
 const outages = shared("outages", () => new WeakSet<Error>());
+/** A released message returns at once, so the worker holds it this long while the database is unavailable. */
+export const OUTAGE_PAUSE_MS = 1000;
 
 /** Stops a worker and releases its message, because every message would fail alike. */
 export class SetupError extends TypeError {

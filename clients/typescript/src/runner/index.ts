@@ -4,18 +4,18 @@ import { AsyncResource } from "node:async_hooks";
 import { setMaxListeners } from "node:events";
 import { setTimeout as sleep } from "node:timers/promises";
 
-import { BUSY_MAX_MS, OUTAGE_PAUSE_MS } from "../consumer/runner.js";
 import { isFatal, monotonicMs, RELEASE, timeoutReason } from "../dispatcher/protocol.js";
 import type { Interruption, JobFields, Order, Settlement } from "../dispatcher/protocol.js";
 import { HandlerTimeoutError } from "../errors.js";
-import { inherited, Publish } from "../message.js";
+import { inheritFrom, Publish } from "../message.js";
 import type { Nodes } from "../nodes.js";
 import { Attempt, currentAttempt, type Services, type Work } from "./attempt.js";
 import { checkOneOutput, commit, outputOf } from "./commit.js";
 import { summarize } from "./failure.js";
-import { findMistake, isOutage } from "./handler.js";
+import { findMistake, isOutage, OUTAGE_PAUSE_MS } from "./handler.js";
 import { surround, type Middleware } from "./middleware.js";
 import { ACK, isPlannedRetry, settleError, settleResult } from "./settlement.js";
+import { Starter } from "./starter.js";
 
 export interface RunnerOptions extends Services {
   tasks: readonly Work[];
@@ -34,18 +34,14 @@ export class Runner {
   readonly #tasks: Map<string, Work>;
   /** Surrounds the middleware of the app, and the commit of a job's output. */
   readonly #outermost: Middleware[];
-  readonly #context = new AsyncResource("mortarmq");
+  readonly #starter = new Starter((attempt: Attempt) => currentAttempt.run(attempt, () => this.#run(attempt)));
   readonly #running = new AbortController();
   /** The unfinished attempts, by their serials. */
   readonly #attempts = new Map<number, Attempt>();
-  readonly #unstarted: Attempt[] = [];
   /** Ends the span of each settlement that the broker does not have yet. */
   readonly #spans = new Map<number, () => void>();
   /** Logs each fatal attempt whose settlement the broker does not have yet, in the context of its job. */
   readonly #deaths = new Map<number, (isDead: boolean) => void>();
-  #isStarting = false;
-  /** When the event loop last had a turn, if attempts have started since. */
-  #busySince: number | undefined;
 
   constructor(nodes: Nodes, options: RunnerOptions) {
     this.#nodes = nodes;
@@ -71,8 +67,7 @@ export class Runner {
         const task = this.#tasks.get(order.fields.topic) as Work;
         const attempt = new Attempt(order, task, this.#nodes.urls, this.#options);
         this.#attempts.set(order.serial, attempt);
-        this.#unstarted.push(attempt);
-        if (!this.#isStarting) this.#scheduleStart();
+        this.#starter.add(attempt);
         break;
       }
       case "interrupt":
@@ -113,36 +108,6 @@ export class Runner {
     if (attempt) currentAttempt.run(attempt, attempt.interrupt.bind(attempt), cause);
   }
 
-  /** Lets an attempt that waits for nothing finish before the next starts, which may block or crash the process. */
-  #scheduleStart(): void {
-    this.#isStarting = true;
-    void Promise.resolve().then(this.#afterMicrotasks);
-  }
-
-  readonly #afterMicrotasks = (): void => {
-    process.nextTick(this.#startNext);
-  };
-
-  readonly #startNext = (): void => {
-    const now = performance.now();
-    if (this.#busySince === undefined) {
-      this.#busySince = now;
-      setImmediate(() => (this.#busySince = undefined));
-    } else if (now - this.#busySince > BUSY_MAX_MS) {
-      // Functions that never wait for I/O would keep the event loop from everything else.
-      setImmediate(this.#startNext);
-      return;
-    }
-
-    const attempt = this.#unstarted.shift() as Attempt;
-    // Each attempt gets a copy of the context, because `AsyncLocalStorage.enterWith` changes the current one.
-    const copy = this.#context.runInAsyncScope(() => new AsyncResource("mortarmq"));
-    void copy.runInAsyncScope(() => currentAttempt.run(attempt, () => this.#run(attempt)));
-
-    if (this.#unstarted.length > 0) this.#scheduleStart();
-    else this.#isStarting = false;
-  };
-
   async #run(attempt: Attempt): Promise<void> {
     const { serial, startBy, message } = attempt;
     this.#options.report({ type: "started", serial });
@@ -152,9 +117,7 @@ export class Runner {
       return;
     }
 
-    // Each storage slows down every promise of the process, so this one stays off until a job needs it.
-    const context = (message.traceparent ?? message.headers["message-id"]) === undefined ? undefined : message;
-    const process = (): Promise<Settlement> => inherited.run(context, () => this.#process(attempt));
+    const process = (): Promise<Settlement> => inheritFrom(message, () => this.#process(attempt));
 
     let settlement;
     try {
