@@ -1,8 +1,9 @@
 /** Decides where and when jobs run. */
 
+import { BATCH_MAX } from "../request.js";
 import type { Job, Jobs } from "./jobs.js";
 import type { Log } from "./log.js";
-import { RELEASE, type Order, type Report } from "./protocol.js";
+import { RELEASE, type Order, type Report, type TaskInfo } from "./protocol.js";
 import { describeInterruption, Slots } from "./slots.js";
 
 /** Decides for the runners of a worker, while its `Lanes` make the requests. Times are by `performance.now`. */
@@ -13,9 +14,13 @@ export interface Dispatcher {
   readonly waitingMax: number;
   /** Whether its only jobs are stuck, and have held every slot for the grace period. */
   readonly isExhausted: boolean;
-  /** The number of new jobs that could start now. */
+  /** Whether it leases jobs that have to wait for a slot. */
+  readonly mayPrefetch?: boolean;
+  /** The number of new jobs that could start now, or be prefetched. */
   free(now: number): number;
-  /** Starts a job that has just arrived. It may instead release the job, or leave a suspect queued. */
+  /** Takes the `limit` of a response with jobs, before they are placed. */
+  handleLimit?(limit: string | undefined, task: TaskInfo): void;
+  /** Starts a job that has just arrived. It may instead release the job, or leave it queued. */
   place(job: Job, now: number): void;
   /** Gives free slots to the resuming and the queued jobs. It is called after every change. */
   advance(now: number): void;
@@ -29,6 +34,8 @@ export interface Dispatcher {
 
 export interface LocalOptions {
   concurrency: number;
+  /** How many further jobs may wait for a slot, unless their group has a limit. */
+  prefetch?: number;
   /** How long stuck jobs may hold every slot before `fail` is called. */
   stuckMaxMs: number;
   log: Log;
@@ -41,11 +48,16 @@ export class LocalDispatcher implements Dispatcher {
   readonly size: number;
   readonly waitingMax = WAITING_MAX;
   isExhausted = false;
+  /** False until a response has shown no limit, because a release would not return its share of a rate limit. */
+  mayPrefetch = false;
   readonly #jobs: Jobs;
   readonly #options: LocalOptions;
   readonly #slots: Slots;
   /** The suspects among the held jobs. */
   readonly #suspects = new Set<Job>();
+  /** The queued jobs that are no suspects, oldest first. Some may have been released since. */
+  readonly #prefetched: Job[] = [];
+  #limit: string | undefined;
   #allStuckSince: number | undefined;
 
   constructor(jobs: Jobs, options: LocalOptions) {
@@ -60,12 +72,31 @@ export class LocalDispatcher implements Dispatcher {
   }
 
   free(): number {
-    return this.#activeSuspect() ? 0 : this.#options.concurrency - this.#jobs.taken;
+    const { concurrency, prefetch = 0 } = this.#options;
+    const { asked, queued, taken } = this.#jobs;
+    if (this.#activeSuspect()) return 0;
+    if (!this.mayPrefetch) return concurrency - taken;
+    // The responses to two requests could cross, and their jobs would start out of order.
+    if (asked > 0) return 0;
+
+    // While jobs wait, no slot is idle, so a request can wait until it is worth its cost.
+    const free = concurrency + prefetch - taken - queued.size;
+    return queued.size > 0 && free < Math.min(prefetch / 2, BATCH_MAX) ? 0 : free;
+  }
+
+  handleLimit(limit: string | undefined, { name, group }: TaskInfo): void {
+    if (!this.#options.prefetch) return;
+    if (limit && limit !== this.#limit) {
+      this.#options.log.warn(`mortarmq ${name}/${group}: prefetch is off, because it would defeat ${limit}`);
+    }
+    this.#limit = limit;
+    this.mayPrefetch = !limit;
   }
 
   place(job: Job): void {
     if (!this.#jobs.isSuspect(job)) {
-      if (this.#hasFreeSlot()) this.#start(job);
+      if (this.mayPrefetch) this.#prefetched.push(job);
+      else if (this.#hasFreeSlot()) this.#start(job);
       else this.#jobs.finish(job, RELEASE);
     } else if (this.#activeSuspect()) {
       this.#jobs.finish(job, RELEASE);
@@ -74,10 +105,16 @@ export class LocalDispatcher implements Dispatcher {
     }
   }
 
-  advance(): void {
+  advance(now: number): void {
     for (const job of this.#jobs.resuming) {
       if (!this.#hasFreeSlot() || this.#jobs.taken + this.#jobs.promised >= this.size) break;
       if (!this.#suspects.has(job)) this.#slots.resume(job);
+    }
+
+    for (let job; this.#hasFreeSlot() && (job = this.#prefetched.shift());) {
+      if (job.state !== "queued") continue;
+      if (now < job.deadline) this.#start(job);
+      else this.#jobs.finish(job, RELEASE);
     }
 
     const suspect = this.#activeSuspect();

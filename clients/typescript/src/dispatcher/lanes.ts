@@ -198,7 +198,8 @@ export class Lanes {
       if (!mustPoll()) continue;
 
       // A response has the jobs of one task, which must leave slots to the backlogs of the others.
-      const max = Math.ceil(this.#wanted() / Math.min(this.#jobs.tasks.size, 2));
+      const shares = this.#dispatcher.mayPrefetch ? 1 : Math.min(this.#jobs.tasks.size, 2);
+      const max = Math.ceil(this.#wanted() / shares);
       // The first poll does not wait, so that a mistake in the configuration shows at once.
       const receive = this.#intake.receive(max, this.#route.hasConnected ? this.#pollWaitMs : 0);
       const sentAt = performance.now();
@@ -230,9 +231,12 @@ export class Lanes {
     }
   }
 
-  #accept({ jobs, errors }: WorkResponse, sentAt: number): void {
+  #accept({ jobs, errors, limit }: WorkResponse, sentAt: number): void {
     const now = performance.now();
-    if (jobs.length > 0) this.#latest = { jobs, at: now };
+    if (jobs[0]) {
+      this.#latest = { jobs, at: now };
+      this.#dispatcher.handleLimit?.(limit, jobs[0].task);
+    }
     // A pause of the event loop is no block while no lease is held.
     if (this.#jobs.held.size === 0) this.#options.standby?.recordTurn(Infinity);
 

@@ -20,6 +20,8 @@ interface WorkBody {
   results: Outcome[];
   messages: JobFields[];
   errors: (Outcome & { topic: string })[];
+  /** A setting of their group that the messages would defeat if they waited in the worker. */
+  limit?: string;
 }
 
 export interface WorkResponse extends Omit<WorkBody, "messages"> {
@@ -99,7 +101,7 @@ export class WorkRoute {
 
     try {
       const { body, shared, first } = await this.#exchange(request, receive);
-      const { results, messages = [], errors = [] } = body as Partial<WorkBody>;
+      const { results, messages = [], errors = [], limit } = body as Partial<WorkBody>;
       if (results?.length !== settle.length) {
         throw new OutcomeUnknownError(`${this.#nodes.current} responded, but not as a broker does`);
       }
@@ -110,7 +112,7 @@ export class WorkRoute {
         const task = this.#jobs.tasks.get(fields.topic);
         return task ? new Job(fields, task, shared, first + index) : [];
       });
-      return { results, errors, jobs };
+      return { results, errors, jobs, limit };
     } catch (error) {
       this.isDown = isTransient(error);
       throw error;

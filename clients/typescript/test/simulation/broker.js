@@ -14,6 +14,7 @@ export class Broker {
   #handles = 0;
   #ready = [];
   #faults = [];
+  #limit;
 
   constructor(clock, leaseMs, record) {
     this.#clock = clock;
@@ -30,6 +31,7 @@ export class Broker {
       this.#ready.push({ id: subject, topic: options.task ?? "plain", attempt: 1, ...fields });
     } else if (verb === "cancel") lease.canceled = true;
     else if (verb === "revoke") this.leases.delete(lease.receipt_handle);
+    else if (verb === "limit") this.#limit = subject === "none" ? undefined : subject;
     else if (verb === "heal") this.#faults = [];
     else if (/^(refuse|proxy|drop|delay)$/.test(verb)) this.#faults.push({ verb, kind: subject, ...options });
     else return false;
@@ -58,7 +60,8 @@ export class Broker {
       response = respond(Number(proxy.status));
     } else if (route === "work") {
       const results = items.map((item) => this.#settle(item));
-      response = respond(200, { results, messages: this.#receive(receive), errors: [] });
+      const messages = this.#receive(receive);
+      response = respond(200, { results, messages, errors: [], limit: messages[0] && this.#limit });
     } else {
       const result = this.#settle(body);
       response = result.status === 204 ? respond(200, {}) : respond(result.status, result);

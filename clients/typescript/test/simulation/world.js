@@ -56,7 +56,7 @@ export class World {
     for (const level of ["info", "warn"]) this.#patch(Log.prototype, level, (line) => this.log.push(line));
     syncBuiltinESMExports();
 
-    const run = Number(settings.processes) ? this.#runCommand(settings) : this.#runProgram();
+    const run = Number(settings.processes) ? this.#runCommand(settings) : this.#runProgram(settings);
     void run.then((status) => this.#record("quit", status));
   }
 
@@ -121,7 +121,7 @@ export class World {
   };
 
   /** A `TaskWorker` would also start the standby thread, which has the real clock. */
-  async #runProgram() {
+  async #runProgram(settings) {
     const { tasks, declaration, concurrency, graceMs } = this.#app;
     const runner = new Runner(this.clock, this.#broker, 1, this.#record, (report) => {
       dispatcher.handleReport(report, this.clock.now);
@@ -134,7 +134,8 @@ export class World {
     const log = new Log();
     const send = (order) => runner.inbox.push(order);
     const fail = (error) => lanes.stop({ error });
-    const dispatcher = new LocalDispatcher(jobs, { concurrency, stuckMaxMs: graceMs, log, send, fail });
+    const prefetch = Number(settings.prefetch ?? 0);
+    const dispatcher = new LocalDispatcher(jobs, { concurrency, prefetch, stuckMaxMs: graceMs, log, send, fail });
     const nodes = new Nodes({ urls: URL, token: "" });
     const lanes = new Lanes(nodes, jobs, dispatcher, { declaration, graceMs, log, onStarted() {} });
     this.#stopping.signal.addEventListener("abort", () => lanes.stop());
