@@ -9,7 +9,7 @@ import type { Attributes, Context, Link, Span, SpanOptions, Tracer } from "@open
 
 import { isError } from "./checks.js";
 import { MortarMQError, Postpone } from "./errors.js";
-import { inherited, type Delivery } from "./message.js";
+import { inherited, type Delivery, type Message } from "./message.js";
 import type { Tracing } from "./nodes.js";
 import { outboxTracing } from "./outbox.js";
 import type { Request } from "./request.js";
@@ -54,8 +54,8 @@ export class OpenTelemetry implements Tracing {
     if (!request.span) return send(request);
     if ("topic" in request.span) return this.#send(request, common("send", "send", request.span.topic, url), send);
 
-    const { action, messages } = request.span;
-    const { topic, group } = messages[0] as Delivery;
+    const { action, group, messages } = request.span;
+    const { topic } = messages[0] as Message;
     const attributes = {
       ...common("settle", action, topic, url),
       ...batch(messages),

@@ -19,7 +19,7 @@ import {
   type RefusedError,
 } from "./errors.js";
 import type { HttpRequest, HttpResponse } from "./http.js";
-import type { Delivery } from "./message.js";
+import type { Message } from "./message.js";
 import type { Nodes } from "./nodes.js";
 import { outageLogOf } from "./outage.js";
 import { withholdRoundedResults } from "./rounded.js";
@@ -52,10 +52,12 @@ export interface Request {
   finalCode?: string;
   /** For a route that responds in headers: builds the result of a success, or nothing if they are missing. */
   readHeaders?: (header: HttpResponse["header"]) => object | undefined;
+  /** Set if the response has messages whose 64-bit ids must not be rounded. Their payloads must be in Base64. */
+  needsExactIds?: boolean;
   /** Set if its body has only `messages`, with one message, which may share a request with others. */
   combiner?: Combiner;
   /** Describes the request for tracing. With `topic`, it publishes the `messages` or the `message` of its body. */
-  span?: { topic: string } | { action: string; messages: Delivery[] };
+  span?: { topic: string } | { action: string; group: string; messages: Message[] };
 }
 
 export type Attempt = { body: unknown } | Failure;
@@ -211,7 +213,7 @@ async function attempt(
   target: string,
   request: HttpRequest,
   limitMs: number,
-  { signal, readHeaders, hasConnected }: Request,
+  { signal, readHeaders, hasConnected, needsExactIds }: Request,
 ): Promise<Attempt> {
   signal?.throwIfAborted();
   let response: HttpResponse;
@@ -230,7 +232,7 @@ async function attempt(
     const error = new Refusal(`${url} responded with a redirect`, { status, remedy: MISDIRECTED_REMEDY });
     return { error, isFromProxy: hasConnected };
   }
-  const body = parseJson(target.includes("_encoding=base64") ? quoteLongIds(text) : text);
+  const body = parseJson(needsExactIds ? quoteLongIds(text) : text);
   if (body) withholdRoundedResults(body, text);
   for (const warning of body?.warnings ?? []) warn(warning);
   const fields = status < 300 && readHeaders?.(response.header);

@@ -13,7 +13,7 @@ async function relay(t, intercept = (_url, forward) => forward()) {
   const routes = [];
   const { url } = await serve(t, async ({ url, method, headers }, body, response) => {
     routes.push(url.split("?")[0].split("/").at(-1));
-    const forward = (target = url) => fetch(broker.url + target, { method, headers, body: body.length ? body : null });
+    const forward = () => fetch(broker.url + url, { method, headers, body: body.length ? body : null });
     const forwarded = await intercept(url, forward, routes.length);
     response.writeHead(forwarded.status).end(await forwarded.text());
   });
@@ -115,19 +115,33 @@ test("a header that a dispatcher adds stays with its attempt", async (t) => {
   assert.deepEqual(added, ["0", "1"]);
 });
 
+/** A client behind a proxy. `intercept` gets each body of `POST /v1/work`, and may change it. */
+async function relayWork(t, intercept) {
+  const { url } = await serve(t, async ({ url, method, headers }, body, response) => {
+    const work = url.endsWith("/work") ? JSON.parse(body) : undefined;
+    if (work) await intercept(work);
+    delete headers["content-length"];
+    const forwarded = await fetch(broker.url + url, { method, headers, body: JSON.stringify(work) });
+    response.writeHead(forwarded.status).end(await forwarded.text());
+  });
+  return new Client(url);
+}
+
 test("a busy worker needs one request per job", async (t) => {
-  const [topic, { own, routes }, seen] = [await newTopic(), await relay(t), []];
+  const [topic, seen, requests] = [await newTopic(), [], []];
+  const own = await relayWork(t, ({ settle }) => requests.push(settle[0]?.action ?? "poll"));
   await client.publishBatch(topic, batchOf(20));
   await drain(t, topic, (message) => void seen.push(message.json()), { client: own });
   assert.deepEqual(seen, [...Array(20).keys()]);
-  assert.deepEqual(routes.slice(0, 21), ["consume", ...Array(20).fill("ack")]);
+  assert.deepEqual(requests.slice(0, 21), ["poll", ...Array(20).fill("ack")]);
 });
 
 test("a worker polls if its ack receives nothing", async (t) => {
   const [topic, asked] = [await newTopic(), []];
-  const { own } = await relay(t, (url, forward) => {
-    if (url.includes("/ack")) asked.push(url.includes("receive"));
-    return forward(url.replaceAll("receive", "ignored"));
+  const own = await relayWork(t, (work) => {
+    if (work.settle.length === 0) return;
+    asked.push(work.receive);
+    delete work.receive;
   });
   await client.publishBatch(topic, batchOf(3));
   await drain(t, topic, () => undefined, { client: own });
@@ -136,10 +150,7 @@ test("a worker polls if its ack receives nothing", async (t) => {
 
 test("a stopping worker releases what its last ack received", async (t) => {
   const topic = await newTopic();
-  const { own } = await relay(t, async (url, forward) => {
-    if (url.includes("/ack")) await sleep(200, void worker.stop());
-    return forward();
-  });
+  const own = await relayWork(t, ({ settle }) => settle.length > 0 && sleep(200, void worker.stop()));
   await client.publishBatch(topic, batchOf(3));
   const { worker, done } = start(t, topic, () => undefined, { client: own });
   await done;

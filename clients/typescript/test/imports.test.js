@@ -30,3 +30,15 @@ test("imports form no cycle at run time", () => {
   }
   assert(checked.has("dist/runner/attempt.js"));
 });
+
+test("the dispatcher and the plain worker load nothing of tasks", () => {
+  // A set visits what is added during the loop.
+  const loaded = new Set(["dist/worker/session.js"]);
+  for (const module of loaded) for (const imported of importsOf(module)) loaded.add(imported);
+
+  assert(loaded.has("dist/dispatcher/lanes.js"));
+  assert.deepEqual(
+    [...loaded].filter((module) => /^dist\/(tasks\/|runner\/index)/.test(module)),
+    [],
+  );
+});

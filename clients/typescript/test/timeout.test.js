@@ -1,6 +1,7 @@
 import assert from "node:assert/strict";
 import { once } from "node:events";
 import { test } from "node:test";
+import { setTimeout as sleep } from "node:timers/promises";
 
 import { Publish, Worker } from "mortarmq";
 
@@ -26,22 +27,73 @@ test("a timeout costs an attempt", async (t) => {
   assert.equal((await client.peek(topic)).length, 1);
 });
 
-test("a hung handler frees its slot", async (t) => {
-  const topic = await newTopic({ max_attempts: 1 });
-  await client.publishBatch(
-    topic,
-    batchOf(3, () => "k"),
-  );
+test("P8: a handler that ignores its timeout keeps its slot, its lease and its key", async (t) => {
+  for (const options of [{ prefetch: 10 }, { concurrency: 2 }]) {
+    const [topic, events] = [await newTopic({ max_attempts: 2 }), []];
+    await client.publishBatch(
+      topic,
+      batchOf(2, () => "k"),
+    );
+    const handle = async (message) => {
+      events.push(`${message.json()} ${message.cause}`);
+      if (events.length === 1) await sleep(2500);
+      events.push("end");
+    };
 
-  await drain(t, topic, (message) => message.json() || hang(), { handlerTimeoutMs: 50, prefetch: 10 });
-  assert.deepEqual(await counters(topic), { delivered: 2, dlq: 1 });
+    const { log, done } = start(t, topic, handle, {
+      ...options,
+      handlerTimeoutMs: 50,
+      leaseMs: 1500,
+      untilEmpty: true,
+    });
+    await done;
+    assert.deepEqual(events, ["0 first", "end", "0 nacked", "end", "1 first", "end"]);
+    assert.match(log[0], /the handler of 0:1 has not stopped after its timeout, and keeps its slot and its lease/);
+  }
 });
 
-test("hung handlers are bounded", async (t) => {
+test("a hung handler keeps its slot, while the others go on", async (t) => {
   const topic = await newTopic();
-  await client.publishBatch(topic, batchOf(100));
+  await client.publishBatch(topic, batchOf(1));
+  let [running, mostRunning] = [0, 0];
+  const handle = async ({ sequence }) => {
+    mostRunning = Math.max(mostRunning, ++running);
+    await (sequence === 1 ? hang() : undefined);
+    running--;
+  };
 
-  await assert.rejects(drain(t, topic, hang, { handlerTimeoutMs: 1, concurrency: 100 }), /200 handlers have not/);
+  const { log } = start(t, topic, handle, { concurrency: 2, handlerTimeoutMs: 50, graceMs: 0 });
+  await until(() => /has not stopped/.test(log));
+  await client.publishBatch(topic, batchOf(5));
+  await until(async () => (await counters(topic)).delivered === 5);
+  assert.deepEqual([mostRunning, await counters(topic)], [2, { delivered: 5, depth: 1, in_flight: 1 }]);
+});
+
+test("a handler that ignores its lost lease keeps its slot", async (t) => {
+  const [topic, events] = [await newTopic(), []];
+  await client.publish(topic, "lost");
+  const handle = async (message) => {
+    events.push(message.text());
+    if (message.text() === "lost") await once(message.signal, "abort").then(() => sleep(1500));
+    events.push("end");
+  };
+
+  const { log } = start(t, topic, handle, { prefetch: 1, leaseMs: 1500 });
+  await until(() => events.length);
+  await client.purge(topic);
+  await client.publish(topic, "next");
+  await until(() => events.length === 4);
+  assert.deepEqual(events, ["lost", "end", "next", "end"]);
+  assert.match(log.join(), /has not stopped after its lease was lost/);
+});
+
+test("hung handlers in every slot fail the run", async (t) => {
+  const topic = await newTopic();
+  await client.publishBatch(topic, batchOf(110));
+
+  const options = { handlerTimeoutMs: 1, concurrency: 100, prefetch: 10, graceMs: 200 };
+  await assert.rejects(drain(t, topic, hang, options), /handlers that do not stop hold all 100 slots/);
+  assert.deepEqual(await counters(topic), { depth: 110, in_flight: 100 });
 });
 
 test("a slow handler is reported", async (t) => {

@@ -22,13 +22,14 @@ async function topics(count, settings) {
   return [topic, target];
 }
 
-/** A client whose proxy passes each route and a function that forwards the request to `intercept`, for the response. */
+/** A client whose proxy gets each response from `intercept`, given the route, a function that forwards, and the body. */
 async function relayed(t, intercept, options) {
   const proxy = await serve(t, async ({ url, method, headers }, body, response) => {
-    const [status, text] = await intercept(url.split("?")[0].split("/").at(-1), async () => {
+    const forward = async () => {
       const forwarded = await fetch(broker.url + url, { method, headers, body: body.length ? body : undefined });
       return [forwarded.status, await forwarded.text()];
-    });
+    };
+    const [status, text] = await intercept(url.split("?")[0].split("/").at(-1), forward, body);
     response.writeHead(status).end(text);
   });
   return new Client({ urls: proxy.url, ...options });
@@ -95,7 +96,8 @@ test("P8: the next message of a key waits for the result of the transaction", as
 
 test("P8: a transaction does not overtake an earlier ack", async (t) => {
   const [[topic, target], routes] = [await topics(2), []];
-  const own = await relayed(t, async (route, forward) => {
+  const own = await relayed(t, async (route, forward, body) => {
+    if (body.includes('"action":"ack"')) route = "ack";
     await sleep(route === "ack" ? 300 : 0);
     if (route === "ack" || route === "transaction") routes.push(route);
     return forward();

@@ -237,7 +237,7 @@ test("the concurrency is reached and not exceeded, although one key comes first"
   let proceed = false;
   const done = drain(t, topic, (message) => started.push(message.json()) && until(() => proceed), { concurrency: 3 });
   await until(() => started.length >= 3);
-  assert.deepEqual([await counters(topic), started], [{ depth: 20, in_flight: 5 }, [0, 10, 11]]);
+  assert.deepEqual([await counters(topic), started], [{ depth: 20, in_flight: 3 }, [0, 10, 11]]);
   proceed = true;
   await done;
 });
@@ -267,7 +267,7 @@ test("an unordered key is shared", async (t) => {
     await client.publishBatch(topic, Array(50).fill({ value: 1, key: "k" }));
 
     await until(() => running === 4);
-    assert((await counters(topic)).in_flight <= (order === "none" ? 4 : 7));
+    assert.equal((await counters(topic)).in_flight, 4);
   }
 });
 
@@ -310,8 +310,9 @@ test("a stop releases unstarted messages at once, and finishes the running one",
   let proceed = false;
   const worker = new Worker(client, topic, (it) => started.push(it.json()) && until(() => proceed), { prefetch: 20 });
   const done = worker.run({ signal: stopping.signal });
-  await until(() => started.length);
-  assert.equal((await counters(topic)).in_flight, 10);
+  t.after(() => worker.stop());
+  // The first response has only the message that can start, and shows that the group has no limit.
+  await until(async () => started.length && (await counters(topic)).in_flight === 10);
   stopping.abort();
   await until(async () => (await counters(topic)).in_flight === 1);
   proceed = true;
@@ -339,6 +340,29 @@ test("deleting the topic ends the worker with an error", async (t) => {
   await until(async () => (await counters(topic)).delivered);
   await client.deleteTopic(topic);
   await ended;
+});
+
+test("a missing topic fails the run, and is not created", async (t) => {
+  await assert.rejects(start(t, "missing", () => {}).done, NotFoundError);
+  await assert.rejects(client.getTopic("missing"), NotFoundError);
+});
+
+test("a worker reads a dead-letter topic through its own group", async (t) => {
+  const [topic, seen] = [await newTopic(), []];
+  await client.publish(topic, "bad");
+  const { log, done } = start(t, topic, () => Promise.reject(new Reject("no")), { untilEmpty: true });
+  await done;
+  await drain(t, `$dlq.${topic}`, (message) => seen.push([message.text(), message.group]), { group: "audit" });
+  assert.deepEqual([seen, log], [[["bad", "audit"]], []]);
+});
+
+test("a handler that stops its worker keeps the next from starting", async (t) => {
+  const [topic, started] = [await newTopic(), []];
+  await client.publishBatch(topic, batchOf(3));
+  const handle = (message) => started.push(message.json()) && void worker.stop();
+  const { worker, done } = start(t, topic, handle, { concurrency: 3 });
+  await done;
+  assert.deepEqual([started, await counters(topic)], [[0], { delivered: 1, depth: 2 }]);
 });
 
 test("a share of messages is handled twice on request", async (t) => {

@@ -54,7 +54,8 @@ export async function readMessages<T>(
   for (const partition of only === undefined ? await partitionsOf(nodes, topic) : [only]) {
     for (let from = start; found.length < limit;) {
       const query = { partition, from, max: Math.min(Math.max(limit, 100), PAGE_MAX), payload_encoding: "base64" };
-      const { items, last } = parse(await send<never>(nodes, { method: "GET", path: path(topic, route), query }));
+      const request = { method: "GET", path: path(topic, route), query, needsExactIds: true } as const;
+      const { items, last } = parse(await send<never>(nodes, request));
       if (!last) break;
       found.push(...items);
       from = last.sequence + 1;

@@ -125,6 +125,7 @@ export class LocalDispatcher implements Dispatcher {
 
   check(now: number): void {
     const { concurrency, stuckMaxMs, log, fail } = this.#options;
+    const [noun, remedy] = this.#jobs.plain ? ["handlers", PLAIN_STUCK_REMEDY] : ["jobs", STUCK_REMEDY];
     this.#slots.handleHeartbeat(now);
 
     for (const job of this.#slots.checkTimeouts(now)) {
@@ -132,14 +133,14 @@ export class LocalDispatcher implements Dispatcher {
       const problem = `has not stopped after ${describeInterruption(job)}, and keeps its slot and its lease`;
       // A job that is about to die gets its one error when it has stopped.
       const level = job.fields.last_attempt && job.interruption?.cause === "timeout" ? "warn" : "error";
-      log[level](`${job.subject} ${problem}; ${STUCK_REMEDY}`, job.fields);
+      log[level](`${job.subject} ${problem}; ${remedy}`, job.fields);
     }
 
     const stuck = this.#slots.started.filter((job) => job.isStuck).length;
     this.#allStuckSince = stuck < concurrency ? undefined : (this.#allStuckSince ?? now);
     const hasFailed = now - (this.#allStuckSince ?? now) > stuckMaxMs;
     this.isExhausted = hasFailed && stuck === this.#jobs.unfinished;
-    if (hasFailed) fail(new Error(`jobs that do not stop hold all ${concurrency} slots; ${STUCK_REMEDY}`));
+    if (hasFailed) fail(new Error(`${noun} that do not stop hold all ${concurrency} slots; ${remedy}`));
   }
 
   prepare(task: string): void {
@@ -181,3 +182,4 @@ export class LocalDispatcher implements Dispatcher {
 /** A waiting job has no slot, so nothing else limits the memory and the leases that those of one task take. */
 export const WAITING_MAX = 1000;
 const STUCK_REMEDY = "make the function obey its signal, or use the command mortarmq-worker, which can kill it";
+const PLAIN_STUCK_REMEDY = "make the handler obey `message.signal`";

@@ -12,7 +12,7 @@ export interface IntakeOptions {
   /** Has the topic of a task created again. */
   recreate: (task: string) => void;
   /** The tasks that must get no job yet. */
-  undeclared: ReadonlySet<string>;
+  undeclared: ReadonlySet<string> | undefined;
 }
 
 export class Intake {
@@ -32,7 +32,7 @@ export class Intake {
     this.#log = log;
     this.#dispatcher = dispatcher;
     this.#recreate = recreate;
-    this.#undeclared = undeclared;
+    this.#undeclared = undeclared ?? new Set();
   }
 
   /** The `receive` of a request, or nothing if no task may have another job. */
@@ -77,7 +77,8 @@ export class Intake {
     const problems = [];
     for (const outcome of errors) {
       const { topic, status, error = "" } = outcome;
-      if (status !== 404 && !isTemporary(outcome)) return outcome;
+      const mayReturn = status === 404 && !this.#jobs.plain;
+      if (!mayReturn && !isTemporary(outcome)) return outcome;
       // The group of the `onDead` handlers exists only while the broker has their declaration.
       if (status === 404 && isDeadLetterTopic(topic)) continue;
 

@@ -104,6 +104,8 @@ export class Job {
 
   /** Begins a line of the log. */
   get subject(): string {
+    const { topic, group, partition, sequence } = this.fields;
+    if (this.task.isPlain) return `mortarmq ${topic}/${group}: the handler of ${partition}:${sequence}`;
     return subjectOf(this.fields);
   }
 
@@ -114,6 +116,8 @@ export class Job {
 
 export class Jobs {
   readonly tasks: ReadonlyMap<string, TaskState>;
+  /** The only task, if the worker is a plain one. */
+  readonly plain: TaskState | undefined;
   readonly held = new Set<Job>();
   /** The jobs in each of these states, oldest first. */
   readonly queued = new Set<Job>();
@@ -138,6 +142,7 @@ export class Jobs {
     const initial = { unfinished: 0, waiting: 0, starts: 0, pauses: 0, pausedAt: -Infinity, isUnavailable: false };
     const states = tasks.map((task) => ({ ...task, ...initial }));
     this.tasks = new Map(states.map((task) => [task.name, task]));
+    this.plain = states.find((task) => task.isPlain);
   }
 
   get unfinished(): number {

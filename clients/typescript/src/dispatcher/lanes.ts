@@ -9,10 +9,10 @@
 import { setMaxListeners } from "node:events";
 import { setImmediate as nextTurn, setTimeout as sleep } from "node:timers/promises";
 
-import type { MortarMQError } from "../errors.js";
+import { UnreachableError, type MortarMQError } from "../errors.js";
 import type { Nodes } from "../nodes.js";
 import { backOff, outageLogOf } from "../outage.js";
-import { BATCH_MAX, LEASE_MIN_MS } from "../request.js";
+import { BATCH_MAX, isTransient, LEASE_MIN_MS } from "../request.js";
 import type { Standby } from "../standby/index.js";
 import { Conditions } from "./conditions.js";
 import { Declarer, type Declaration } from "./declarer.js";
@@ -22,17 +22,20 @@ import type { Job, Jobs } from "./jobs.js";
 import type { Log } from "./log.js";
 import { CANCELLATION_MS, RELEASE, type Interruption } from "./protocol.js";
 import { Renewer } from "./renewer.js";
-import { fitIntoRequest, isOutageOfRoute, isTemporary, WorkRoute } from "./route.js";
+import { isOutageOfRoute, isTemporary, WorkRoute } from "./route.js";
 import type { Outcome, Receive, WorkResponse } from "./route.js";
 import { HEARTBEAT_MS } from "./slots.js";
 import { Writer } from "./writer.js";
 
 export interface LanesOptions {
-  declaration: Declaration;
+  /** A plain worker has none. */
+  declaration?: Declaration;
   graceMs: number;
   log: Log;
   /** Called when the broker has the declaration, before the first job is taken. */
-  onStarted: () => void;
+  onStarted?: () => void;
+  /** Called after a poll that has found nothing while no job is held. It fails as a poll does. */
+  onIdle?: (signal: AbortSignal) => Promise<void>;
   /** Replaces the wait that follows from the number of tasks. */
   pollWaitMs?: number;
   /** Needed if jobs can block the dispatcher's event loop. */
@@ -52,7 +55,7 @@ export class Lanes {
   readonly #options: LanesOptions;
   readonly #tickMs: number;
   readonly #route: WorkRoute;
-  readonly #declarer: Declarer;
+  readonly #declarer: Declarer | undefined;
   readonly #intake: Intake;
   readonly #renewer: Renewer;
   readonly #writer: Writer;
@@ -63,7 +66,9 @@ export class Lanes {
   #latest = { jobs: [] as Job[], at: -Infinity };
   /** The number of jobs whose settlements the main loop is sending. */
   #settling = 0;
-  #pollWaitMs: number;
+  readonly #pollWaitMaxMs: number;
+  /** The shortest lease length that is declared or was seen. That of a plain worker's group is unknown at first. */
+  #leaseMs: number | undefined;
   #hasDeclared = false;
   #isStopping = false;
   #canSettle = true;
@@ -76,21 +81,22 @@ export class Lanes {
     this.#dispatcher = dispatcher;
     this.#options = options;
     // The cost of an idle poll grows with its tasks, but a stopping worker waits for the last one.
-    this.#pollWaitMs = options.pollWaitMs ?? clamp(10 * jobs.tasks.size, 1000, 5000);
+    this.#pollWaitMaxMs = options.pollWaitMs ?? clamp(10 * jobs.tasks.size, 1000, 5000);
     const timeouts = [...jobs.tasks.values()].map(({ timeoutMs = Infinity }) => timeoutMs);
     this.#tickMs = clamp(Math.min(...timeouts) / 10, TICK_MIN_MS, TICK_MAX_MS);
 
     const { declaration, log, standby } = options;
     const { signal } = this.#running;
-    for (const { settings } of declaration.tasks) this.#fitPollWait(settings);
+    this.#leaseMs = jobs.plain?.leaseMs;
+    for (const { settings } of declaration?.tasks ?? []) this.#recordLease(settings);
     this.#writer = new Writer(nodes, jobs, log);
     this.#route = new WorkRoute(nodes, jobs, standby);
-    const declared = { ...declaration, slots: dispatcher.size };
-    this.#declarer = new Declarer(nodes, declared, { log, recreate: this.#recreate, standby });
+    const declared = declaration && { ...declaration, slots: dispatcher.size };
+    this.#declarer = declared && new Declarer(nodes, declared, { log, recreate: this.#recreate, standby });
     this.#intake = new Intake(jobs, dispatcher, {
       log,
       recreate: this.#recreate,
-      undeclared: this.#declarer.undeclared,
+      undeclared: this.#declarer?.undeclared,
     });
     this.#renewer = new Renewer(jobs, this.#route, {
       timeoutMs: nodes.timeoutMs,
@@ -113,7 +119,7 @@ export class Lanes {
     if (this.#isStopping) return;
 
     this.#isStopping = true;
-    this.#declarer.stop();
+    this.#declarer?.stop();
     for (const job of this.#jobs.queued) this.#jobs.finish(job, RELEASE);
     for (const slots of new Set([...this.#jobs.held].map((job) => job.slots))) slots?.send({ type: "stopping" });
     this.changed();
@@ -148,19 +154,21 @@ export class Lanes {
     if (this.#failure) throw this.#failure.error;
   }
 
-  #declare(): Promise<void> {
-    return this.#declarer.run(() => {
+  async #declare(): Promise<void> {
+    const onStarted = (): void => {
       if (this.#isStopping) return;
-      this.#options.onStarted();
+      this.#options.onStarted?.();
       this.#hasDeclared = true;
       this.changed();
-    });
+    };
+    if (this.#declarer) await this.#declarer.run(onStarted);
+    else onStarted();
   }
 
   /** A new topic has neither the task's schedule nor the group of its `onDead` handlers. */
   readonly #recreate = (task: string): void => {
     this.#dispatcher.prepare(task);
-    this.#declarer.repeat(task);
+    this.#declarer?.repeat(task);
   };
 
   async #finishJobs(): Promise<void> {
@@ -189,7 +197,7 @@ export class Lanes {
 
   async #poll(): Promise<void> {
     const { signal } = this.#polling;
-    const mustPoll = (): boolean => !(this.#canSettleAndReceive() && this.#hasUnsent()) && this.#wanted() > 0;
+    const mustPoll = (): boolean => this.#wanted() > 0 && !(this.#canSettleAndReceive() && this.#hasUnsent());
     for (;;) {
       await this.#conditions.until(() => this.#isStopping || mustPoll());
       // Jobs may be about to finish in this turn, or to block it.
@@ -205,10 +213,14 @@ export class Lanes {
       const sentAt = performance.now();
       try {
         const response = receive && (await this.#ask(receive, this.#route.receive(receive, signal)));
+        if (response?.jobs.length === 0 && this.#jobs.held.size === 0) await this.#options.onIdle?.(signal);
         const pauseMs = sentAt + Math.min(pollIntervalMs(receive, response), this.#pollWaitMs) - performance.now();
         if (pauseMs > 0) await sleep(pauseMs, undefined, { signal });
       } catch (error) {
-        if (!isOutageOfRoute(error)) throw error;
+        // Without a declarer, the first poll shows whether the URLs lead to a broker.
+        const isFirst = !this.#declarer && !this.#route.hasConnected;
+        if (!isOutageOfRoute(error) || (isFirst && (error instanceof UnreachableError || !isTransient(error))))
+          throw error;
         await backOff(this.#nodes, { action: "receive jobs", error, warn: this.#warn, signal });
       }
     }
@@ -243,7 +255,7 @@ export class Lanes {
     for (const job of jobs) {
       this.#jobs.add(job);
       // An operator may have shortened the declared lease.
-      this.#fitPollWait(job.fields);
+      this.#recordLease(job.fields);
       // The response to a request from before a pause can arrive after the pause is confirmed.
       const mayBePaused = job.task.pauses > 0 || sentAt < job.task.pausedAt;
       if (this.#isStopping || mayBePaused || now >= job.deadline) this.#jobs.finish(job, RELEASE);
@@ -254,9 +266,13 @@ export class Lanes {
     if (refusal) this.stop({ error: this.#route.errorOf(refusal) });
   }
 
+  #recordLease({ lease_ms = Infinity }: { lease_ms?: number }): void {
+    this.#leaseMs = Math.min(this.#leaseMs ?? Infinity, lease_ms);
+  }
+
   /** A lease counts from the start of its poll, so a long wait would leave too little time to renew it. */
-  #fitPollWait({ lease_ms = Infinity }: { lease_ms?: number }): void {
-    this.#pollWaitMs = Math.min(this.#pollWaitMs, Math.ceil(Math.max(lease_ms, LEASE_MIN_MS) / 3));
+  get #pollWaitMs(): number {
+    return Math.min(this.#pollWaitMaxMs, Math.ceil(Math.max(this.#leaseMs ?? 0, LEASE_MIN_MS) / 3));
   }
 
   #canSettleAndReceive(): boolean {
@@ -269,6 +285,8 @@ export class Lanes {
   }
 
   #nextBatch({ isUnavailable }: Lane, max: number): Job[] {
+    // This runs after each job, so it spares a plain worker the search for a task that it does not have.
+    if (this.#jobs.plain?.isUnavailable === !isUnavailable) return [];
     // The last poll would take a released job again, and the broker delays a job that is released twice.
     const holdsReleases = this.#isStopping && this.#jobs.asked > 0;
 
@@ -310,7 +328,7 @@ export class Lanes {
   }
 
   async #settleBatch(lane: Lane): Promise<void> {
-    const batch = fitIntoRequest(this.#nextBatch(lane, BATCH_MAX));
+    const batch = this.#route.fit(this.#nextBatch(lane, BATCH_MAX));
     if (batch.length === 0) return;
     const wanted = lane === AVAILABLE && this.#canSettleAndReceive() ? this.#wanted() : 0;
     const receive = wanted > 0 ? this.#intake.receiveWithSettlement(wanted) : undefined;
@@ -417,7 +435,8 @@ export class Lanes {
       if (job.unanswered) continue;
 
       job.isReportedSlow = true;
-      const problem = `has run for ${Math.round(limitMs / 1000)} s; set the task's timeoutMs to limit that`;
+      const option = job.task.isPlain ? "handlerTimeoutMs" : "the task's timeoutMs";
+      const problem = `has run for ${Math.round(limitMs / 1000)} s; set ${option} to limit that`;
       this.#options.log.warn(`${job.subject} ${problem}`, job.fields);
     }
   }
@@ -442,7 +461,8 @@ export class Lanes {
   }
 
   readonly #warn = (text: string): void => {
-    this.#options.log.warn(`mortarmq: ${text}`);
+    const { plain } = this.#jobs;
+    this.#options.log.warn(`mortarmq${plain ? ` ${plain.name}/${plain.group}` : ""}: ${text}`);
   };
 }
 

@@ -1,4 +1,4 @@
-/** The log of a task worker, and how its records reach the application's logger. */
+/** The log of a worker, and how its records reach the application's logger. */
 
 import { Console } from "node:console";
 import { format } from "node:util";

@@ -9,6 +9,10 @@ export interface TaskInfo {
   name: string;
   group: string;
   timeoutMs?: number;
+  /** Set for the one topic of a plain worker. Nothing declares or creates it, and its runner watches `timeoutMs`. */
+  isPlain?: true;
+  /** Replaces the lease length of a plain worker's group. */
+  leaseMs?: number;
 }
 
 /** A job as the broker has leased it. */
@@ -87,11 +91,14 @@ export type Report =
   | { type: "stepping"; serial: number; isInStep: boolean }
   /** Its function has returned a transaction, so it is too late to stop it. */
   | { type: "returned"; serial: number }
+  /** The handler of a plain worker has exceeded its timeout. */
+  | { type: "overdue"; serial: number }
   /** Answers `conclude`, before the runner logs the attempt. */
   | { type: "concluding"; serial: number }
   /** With `hasTimedOut`, the dispatcher decides whether the job loses the attempt, and logs that. */
   | { type: "finished"; serial: number; settlement: Settlement; hasTimedOut?: true; wantsSettled?: true };
 
+export const ACK: Settlement = { action: "ack" };
 export const RELEASE: Settlement = { action: "release" };
 
 /** How long a job waits for a blocked event loop before it is left to another process or worker. */

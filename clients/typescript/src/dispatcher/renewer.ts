@@ -59,7 +59,7 @@ export class Renewer {
     const { log, standby } = this.#options;
     for (const task of new Set(jobs.map((job) => job.task))) {
       const lost = jobs.filter((job) => job.task === task);
-      const problem = `lost ${lost.length} leases: ${cause}${standby?.isPolling ? REMEDY : ""}`;
+      const problem = `lost ${lost.length} leases: ${cause}${standby?.isPolling && !task.isPlain ? REMEDY : ""}`;
       log.warn(`mortarmq ${task.name}/${task.group}: ${problem}`, lost.length === 1 ? lost[0]?.fields : undefined);
     }
   }

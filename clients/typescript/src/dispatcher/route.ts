@@ -1,14 +1,14 @@
 /** The route `POST /v1/work`, which settles, renews and receives the jobs of many tasks. */
 
 import { InvalidRequestError, OutcomeUnknownError, type MortarMQError } from "../errors.js";
+import { Message } from "../message.js";
 import { workerHeaders, type Nodes } from "../nodes.js";
 import { errorOfResponse, isTransient, type Body, type Request } from "../request.js";
 import type { Standby } from "../standby/index.js";
 import { Pages } from "../standby/pages.js";
 import { poll, type Received } from "../standby/protocol.js";
-import { GROUP } from "../tasks/options.js";
 import { Job, type Jobs } from "./jobs.js";
-import { START_WAIT_MS, type JobFields } from "./protocol.js";
+import { RELEASE, START_WAIT_MS, type JobFields } from "./protocol.js";
 
 /** The outcome for one item or topic of a request. */
 export interface Outcome extends Body {
@@ -53,6 +53,12 @@ export class WorkRoute {
     this.#standby = standby;
   }
 
+  /** The first jobs whose settlements can share a request. Its span can name only one action. */
+  fit(jobs: Job[]): Job[] {
+    const action = jobs[0]?.settlement?.action;
+    return fitIntoRequest(this.#isTraced ? jobs.filter((job) => job.settlement?.action === action) : jobs);
+  }
+
   /** Like `renew`, it repeats nothing in an outage, because that would keep the jobs of other tasks waiting. */
   async settle(jobs: Job[], receive: Receive | undefined, signal: AbortSignal): Promise<WorkResponse> {
     const settle = jobs.map(({ fields, settlement }) => ({
@@ -62,7 +68,7 @@ export class WorkRoute {
     }));
 
     try {
-      return await this.#send({ settle, receive }, { signal, isSingleAttempt: true });
+      return await this.#send({ settle, receive }, { signal, isSingleAttempt: true, span: this.#spanOf(jobs) });
     } catch (error) {
       if (!(error instanceof InvalidRequestError)) throw error;
       const results: Outcome[] = [];
@@ -88,14 +94,29 @@ export class WorkRoute {
     return errorOfResponse(this.#nodes.current, outcome.status, { outcome: "refused", ...outcome }, "");
   }
 
+  /** The runners of a task worker trace its settlements, because the command's dispatcher has no tracer. */
+  get #isTraced(): boolean {
+    return Boolean(this.#jobs.plain && this.#nodes.tracing);
+  }
+
+  #spanOf(jobs: Job[]): Request["span"] {
+    if (!this.#isTraced) return undefined;
+    const { fields, settlement = RELEASE } = jobs[0] as Job;
+    return { action: settlement.action, group: fields.group, messages: jobs.map((job) => new Message(job.fields)) };
+  }
+
   async #send(content: { settle?: object[]; receive?: Receive }, options: Partial<Request>): Promise<WorkResponse> {
     const { settle = [], receive } = content;
+    const { plain } = this.#jobs;
+    const terms = receive && { ...receive, lease_ms: plain?.leaseMs, payload_encoding: "base64" };
     const request: Request = {
       method: "POST",
       path: "/work",
-      body: { group: GROUP, settle, receive: receive && { ...receive, payload_encoding: "base64" } },
+      body: { group: plain?.group, on_dead: plain && false, settle, receive: terms },
       headers: this.#headers,
-      hasConnected: true,
+      // A task worker has reached the broker to declare its tasks.
+      hasConnected: this.hasConnected || !plain,
+      needsExactIds: plain?.isPlain,
       ...options,
     };
 
@@ -121,12 +142,13 @@ export class WorkRoute {
 
   #exchange(request: Request, receive: Receive | undefined): Promise<Received> {
     if (!this.#standby || !receive) return poll(this.#nodes, request, this.#pages, () => performance.now());
-    return this.#standby.receive(request, receive.wait_ms > 0 ? START_WAIT_MS : undefined);
+    // The messages of a plain worker may wait for a blocked event loop, as they do when they are prefetched.
+    return this.#standby.receive(request, receive.wait_ms > 0 && !this.#jobs.plain ? START_WAIT_MS : undefined);
   }
 }
 
 /** The first jobs whose settlements fit into one request. A result, or the ids of a wait, can have 64 KiB. */
-export function fitIntoRequest(jobs: Job[]): Job[] {
+function fitIntoRequest(jobs: Job[]): Job[] {
   let bytes = 0;
   for (const [index, { settlement }] of jobs.entries()) {
     const isSmall = settlement?.result === undefined && !settlement?.until && !settlement?.reason;

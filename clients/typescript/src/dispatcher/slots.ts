@@ -141,6 +141,9 @@ export class Slots {
       case "stepping":
         job.isInStep = report.isInStep;
         break;
+      case "overdue":
+        this.interrupt(job, "timeout", now);
+        break;
       case "returned":
         job.interruption = undefined;
         job.hasReturned = true;
@@ -168,8 +171,8 @@ export class Slots {
 
     const stuck = [];
     for (const job of this.jobs.values()) {
-      if (now - job.startedAt >= (job.task.timeoutMs ?? Infinity) && !job.unanswered)
-        this.interrupt(job, "timeout", now);
+      const { timeoutMs = Infinity, isPlain } = job.task;
+      if (now - job.startedAt >= timeoutMs && !job.unanswered && !isPlain) this.interrupt(job, "timeout", now);
       if (job.isStuck || !job.isStarted || now - (job.interruption?.at ?? now) < CANCELLATION_MS) continue;
 
       job.isStuck = true;

@@ -13,6 +13,7 @@ import type { Steps } from "../tasks/steps/attempt.js";
 import type { RunningJob } from "../tasks/task.js";
 import type { FollowUps } from "./follow-ups.js";
 import type { Middleware } from "./middleware.js";
+import { Stoppable } from "./stoppable.js";
 
 /** A task, as a runner sees it. */
 export interface Work extends TaskInfo {
@@ -40,7 +41,7 @@ export interface Programs {
   kill(): Promise<void>;
 }
 
-export class Attempt {
+export class Attempt extends Stoppable {
   readonly serial: number;
   readonly fields: JobFields;
   readonly task: Work;
@@ -51,8 +52,6 @@ export class Attempt {
   leaseEndsAt: number;
   /** Those of the nodes to which its follow-ups go. */
   readonly urls: readonly string[];
-  /** Why it was told to stop. */
-  stopReason: LeaseLostError | undefined;
   /** Created by its first follow-up. */
   followUps: FollowUps | undefined;
   /** Created by its first program, and only in a child of the command. */
@@ -66,8 +65,6 @@ export class Attempt {
   #steps: Steps | undefined;
   /** Ends the wait for its function, while that runs. */
   #leaveFunction: ((result?: unknown) => void) | undefined;
-  /** Created on demand, because it costs more than all the rest of a short job. */
-  #controller: AbortController | undefined;
   #hasReturned = false;
   /** The number of results that it waits for. */
   #waits = 0;
@@ -81,6 +78,7 @@ export class Attempt {
     urls: readonly string[],
     services: Services,
   ) {
+    super();
     this.serial = serial;
     this.fields = fields;
     this.task = task;
@@ -90,12 +88,6 @@ export class Attempt {
     this.leaseEndsAt = leaseEndsAt;
     this.urls = urls;
     this.#services = services;
-  }
-
-  get signal(): AbortSignal {
-    this.#controller ??= new AbortController();
-    if (this.stopReason) this.#controller.abort(this.stopReason);
-    return this.#controller.signal;
   }
 
   get hasReturned(): boolean {
@@ -163,11 +155,11 @@ export class Attempt {
 
   interrupt(cause: Interruption): void {
     if (this.stopReason || this.#hasReturned) return;
-    this.stopReason =
+    this.stop(
       cause === "timeout"
         ? new HandlerTimeoutError(timeoutProblem(this.task))
-        : new LeaseLostError(`the job ${this.fields.id} of ${this.task.name} must stop: ${PROBLEMS[cause]}`);
-    this.#controller?.abort(this.stopReason);
+        : new LeaseLostError(`the job ${this.fields.id} of ${this.task.name} must stop: ${PROBLEMS[cause]}`),
+    );
     // A function that waits for a program without its signal continues only when that has ended.
     if (this.programs) setTimeout(() => void this.programs?.kill(), PROGRAMS_KEPT_MS);
   }

@@ -1,7 +1,7 @@
 /** Acks a job and stores the jobs that it has produced, in one commit. */
 
 import type { Log } from "../dispatcher/log.js";
-import { RELEASE, subjectOf, type Settlement } from "../dispatcher/protocol.js";
+import { ACK, RELEASE, subjectOf, type Settlement } from "../dispatcher/protocol.js";
 import { encodeBatch, Publish } from "../message.js";
 import type { Nodes } from "../nodes.js";
 import { transaction } from "../request.js";
@@ -9,7 +9,7 @@ import { isTopicMissing } from "../tasks/topic.js";
 import type { Attempt } from "./attempt.js";
 import { waitForBroker } from "./broker-wait.js";
 import type { FollowUps } from "./follow-ups.js";
-import { ACK, settleResult } from "./settlement.js";
+import { settleResult } from "./settlement.js";
 import { transact } from "./transaction.js";
 
 /** What a transaction stores. */

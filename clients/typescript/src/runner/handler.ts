@@ -3,10 +3,10 @@
 import { types } from "node:util";
 
 import { isError } from "../checks.js";
+import type { Settlement } from "../dispatcher/protocol.js";
 import { Postpone, Reject, Retry } from "../errors.js";
 import { Publish } from "../message.js";
 import { shareClasses, shared } from "../copies.js";
-import type { Settlement } from "../consumer/leases.js";
 
 /** Whether a handler has thrown the error to choose its settlement. */
 export function isVerdict(error: unknown): error is Postpone | Reject | Retry {
@@ -15,11 +15,11 @@ export function isVerdict(error: unknown): error is Postpone | Reject | Retry {
 
 /** The settlement of a message whose handler has thrown. */
 export function failureSettlement(error: unknown, reason: string): Settlement {
-  if (error instanceof Postpone) return { settle: "postpone", delay_ms: Math.ceil(error.delayMs) };
-  if (error instanceof Reject) return { settle: "dead", reason };
+  if (error instanceof Postpone) return { action: "postpone", delay_ms: Math.ceil(error.delayMs) };
+  if (error instanceof Reject) return { action: "dead", reason };
   // A delay of 0 would select the group's backoff.
-  if (error instanceof Retry) return { settle: "nack", reason, delay_ms: Math.max(Math.ceil(error.delayMs), 1) };
-  return { settle: "nack", reason };
+  if (error instanceof Retry) return { action: "nack", reason, delay_ms: Math.max(Math.ceil(error.delayMs), 1) };
+  return { action: "nack", reason };
 }
 
 /** The whole characters at the start of a text that fit into `bytes` of UTF-8. */

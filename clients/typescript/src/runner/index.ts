@@ -4,7 +4,7 @@ import { AsyncResource } from "node:async_hooks";
 import { setMaxListeners } from "node:events";
 import { setTimeout as sleep } from "node:timers/promises";
 
-import { isFatal, monotonicMs, RELEASE, timeoutReason } from "../dispatcher/protocol.js";
+import { ACK, isFatal, monotonicMs, RELEASE, timeoutReason } from "../dispatcher/protocol.js";
 import type { Interruption, JobFields, Order, Settlement } from "../dispatcher/protocol.js";
 import { HandlerTimeoutError } from "../errors.js";
 import { inheritFrom, Publish } from "../message.js";
@@ -14,7 +14,7 @@ import { checkOneOutput, commit, outputOf } from "./commit.js";
 import { summarize } from "./failure.js";
 import { findMistake, isOutage, OUTAGE_PAUSE_MS } from "./handler.js";
 import { surround, type Middleware } from "./middleware.js";
-import { ACK, isPlannedRetry, settleError, settleResult } from "./settlement.js";
+import { isPlannedRetry, settleError, settleResult } from "./settlement.js";
 import { Starter } from "./starter.js";
 
 export interface RunnerOptions extends Services {
@@ -196,7 +196,7 @@ export class Runner {
     // The dispatcher sends the request, but only this process has the application's tracer.
     const settled = new Promise<void>((resolve) => this.#spans.set(serial, resolve));
     this.#options.report({ type: "finished", serial, settlement, hasTimedOut, wantsSettled: true });
-    const span = { action: settlement.action, messages: [message] };
+    const span = { action: settlement.action, group: fields.group, messages: [message] };
     void tracing.request({ method: "POST", path: "/work", span }, current, () => settled);
   }
 }

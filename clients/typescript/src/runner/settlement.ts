@@ -2,7 +2,7 @@
 
 import { isError } from "../checks.js";
 import type { Log } from "../dispatcher/log.js";
-import { subjectOf, type JobFields, type Settlement } from "../dispatcher/protocol.js";
+import { ACK, subjectOf, type JobFields, type Settlement } from "../dispatcher/protocol.js";
 import { Postpone, Retry } from "../errors.js";
 import { copyOutput, VALUE_MAX } from "../tasks/json.js";
 import { describeFailure, STORED_MAX, summarize, UNDESCRIBABLE } from "./failure.js";
@@ -23,7 +23,7 @@ export function settleResult(job: JobFields, result: unknown, log: Log): Settlem
 /** It never throws, although the error can be any value, with getters that throw or fields that were overwritten. */
 export function settleError(job: JobFields, error: unknown, log: Log): Settlement {
   try {
-    const { settle: action, delay_ms } = failureSettlement(error, "");
+    const { action, delay_ms } = failureSettlement(error, "");
     if (delay_ms !== undefined && !(Number.isSafeInteger(delay_ms) && delay_ms >= 0)) throw new RangeError();
     if (error instanceof Postpone) return { action, delay_ms, pause: error.pauseTask && delay_ms ? true : undefined };
 
@@ -58,5 +58,3 @@ export function storable(result: unknown): unknown {
   if (bytes > VALUE_MAX) throw new RangeError(`the result has ${bytes} bytes of JSON, and the limit is ${VALUE_MAX}`);
   return copy;
 }
-
-export const ACK: Settlement = { action: "ack" };

@@ -26,16 +26,8 @@ export interface StandbyTopic {
   timeoutMs?: number;
 }
 
-/** The response to a consume or an ack. */
-export interface ResponseBody {
-  messages?: LeaseFields[];
-  results?: { status: number; acked?: true }[];
-}
-
 export interface Received extends Slots {
-  body: ResponseBody;
-  /** The length for which the leases are renewed. */
-  leaseMs: number;
+  body: { messages?: LeaseFields[] };
 }
 
 /** A poll for the thread to send. The message "hang up" ends it. */
@@ -65,13 +57,11 @@ export async function poll(nodes: Nodes, request: Request, pages: Pages, now: ()
   const onAttempt = (): void => {
     sentAt = now();
   };
-  const body = (await send<ResponseBody | undefined>(nodes, { ...request, onAttempt })) ?? {};
+  const body = (await send<Received["body"] | undefined>(nodes, { ...request, onAttempt })) ?? {};
   const { messages = [] } = body;
 
-  const askedMs = request.query?.lease_ms ?? request.query?.receive_lease_ms;
-  const leaseMs = Math.max(Number(askedMs ?? messages.at(-1)?.lease_ms ?? 0), LEASE_MIN_MS);
-  const { shared, first } = pages.add(messages, sentAt, leaseMs);
-  return { body, leaseMs, shared, first };
+  const leaseMs = Math.max(messages.at(-1)?.lease_ms ?? 0, LEASE_MIN_MS);
+  return { body, ...pages.add(messages, sentAt, leaseMs) };
 }
 
 /** The zero of this thread's `performance.now`, on a monotonic clock that all threads share. */

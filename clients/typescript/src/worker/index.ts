@@ -1,17 +1,12 @@
 /** The worker, which runs a handler for each message. */
 
-import { inspect } from "node:util";
-
-import { checkNames, isError, isIntegerIn, withoutNull } from "../checks.js";
+import { checkNames, isIntegerIn, withoutNull } from "../checks.js";
 import { nodesOf, type Client } from "../client/index.js";
-import type { Consumer, Options } from "../consumer/index.js";
-import type { Settlement } from "../consumer/leases.js";
-import { Runner, type Work } from "../consumer/runner.js";
-import { Postpone } from "../errors.js";
-import type { Delivery } from "../message.js";
 import { shareClasses } from "../copies.js";
+import type { TaskInfo } from "../dispatcher/protocol.js";
+import type { Delivery } from "../message.js";
 import { LEASE_MIN_MS } from "../request.js";
-import { failureSettlement, isVerdict, truncate } from "../runner/handler.js";
+import { startSession, type SessionOptions } from "./session.js";
 
 /** Its return acks the message, and an exception nacks it. See also `Publish`, `Reject`, `Retry` and `Postpone`. */
 export type Handler = (message: Delivery) => unknown;
@@ -30,12 +25,12 @@ export interface WorkerOptions {
   leaseMs?: number;
   /** The time that running handlers get to finish when the worker stops; 25 s by default. */
   graceMs?: number;
-  /** The time after which a handler's `signal` aborts, and its message is nacked; no limit by default. */
+  /** The time after which a handler's `signal` aborts; no limit by default. Its message is nacked once it has stopped. */
   handlerTimeoutMs?: number;
   /** For tests: the share of messages, from 0 to 1, that the handler is given twice. */
   duplicates?: number;
   /** Receives the errors of handlers, and warnings about outages and lost leases. Defaults to `console`. */
-  logger?: Options["logger"];
+  logger?: SessionOptions["logger"];
 }
 
 export interface RunOptions {
@@ -47,9 +42,8 @@ export interface RunOptions {
 
 export class Worker {
   readonly #client: Client;
-  readonly #work: Work;
-  readonly #options: Options;
-  #current: { consumer: Consumer; done: Promise<void> } | undefined;
+  readonly #options: SessionOptions;
+  #current: { stop: () => void; done: Promise<void> } | undefined;
   /** Whether `stop` was called while the worker was not running. */
   #isStopped = false;
 
@@ -74,23 +68,24 @@ export class Worker {
       if (!isValid) throw new RangeError(rule);
     }
 
-    // The name stays as given, because it is part of the scope of recorded `idempotent` keys.
     if (group === "") logger.warn(`mortarmq ${topic}: the group is empty, so the worker consumes from \`default\``);
 
     this.#client = client;
-    this.#options = { topic, group, concurrency, prefetch, leaseMs, graceMs, handlerTimeoutMs, logger };
-
-    this.#work = {
-      handler,
-      duplicates,
-      settleError: (message, error) => this.#settleError(message, error),
+    const task: TaskInfo = {
+      name: topic,
+      group: group || "default",
+      timeoutMs: handlerTimeoutMs,
+      isPlain: true,
+      leaseMs,
     };
+    this.#options = { task, handler, concurrency, prefetch, graceMs, duplicates, logger };
   }
 
   /**
    * Handles messages until `stop`. It outlasts outages.
    *
    * @throws {RefusedError} The broker is unreachable at the start, or it rejects the credentials or a name.
+   * @throws {Error} Handlers that ignore their `signal` have held every slot for `graceMs`.
    */
   async run(options: RunOptions = {}): Promise<void> {
     checkNames(options, ["signal", "untilEmpty"]);
@@ -99,16 +94,14 @@ export class Worker {
     const isStopped = this.#isStopped || signal?.aborted;
     this.#isStopped = false;
     if (isStopped) return;
-    const { consumer } = new Runner(nodesOf(this.#client), this.#options, this.#work);
-    const stop = (): void => {
-      consumer.stop();
-    };
-    signal?.addEventListener("abort", stop);
-    const done = consumer.run(untilEmpty).finally(() => {
-      signal?.removeEventListener("abort", stop);
+
+    const session = startSession(nodesOf(this.#client), this.#options, { untilEmpty });
+    signal?.addEventListener("abort", session.stop);
+    const done = session.done.finally(() => {
+      signal?.removeEventListener("abort", session.stop);
       this.#current = undefined;
     });
-    this.#current = { consumer, done };
+    this.#current = { stop: session.stop, done };
     await done;
   }
 
@@ -119,19 +112,9 @@ export class Worker {
    */
   async stop(): Promise<void> {
     this.#isStopped = !this.#current;
-    this.#current?.consumer.stop();
+    this.#current?.stop();
     // `run` reports a failure.
     await this.#current?.done.catch(() => undefined);
-  }
-
-  #settleError({ topic, partition, sequence, attempt }: Delivery, error: unknown): Settlement {
-    if (error instanceof Postpone && error.pauseTask) error = new TypeError(PAUSE_PROBLEM, { cause: error });
-    if (isVerdict(error)) return failureSettlement(error, truncate(error.message, REASON_MAX));
-
-    const text = `mortarmq: the handler failed for ${topic} ${partition}:${sequence}, attempt ${attempt}`;
-    this.#options.logger.error(text, error);
-    const reason = isError(error) ? `${error.name}: ${error.message}` : error;
-    return { settle: "nack", reason: truncate(typeof reason === "string" ? reason : inspect(reason), REASON_MAX) };
   }
 }
 
@@ -145,8 +128,5 @@ const WORKER_OPTIONS = [
   "duplicates",
   "logger",
 ] as const;
-const PAUSE_PROBLEM = "only a task can use pauseTask; call `client.pause(topic, { durationMs })` before you postpone";
-/** In bytes. A proxy may refuse a longer URL. */
-const REASON_MAX = 1024;
 
 shareClasses({ Worker });
