@@ -263,7 +263,7 @@ impl<'a> Plan<'a> {
     /// The value of a setting that governs the task's jobs.
     /// Changes nothing, because an operator may rely on the setting.
     fn check_keep_latest(&mut self) {
-        let has_group = self.topic.groups.get(QUEUE_GROUP).is_some();
+        let has_group = self.topic.groups.contains_key(QUEUE_GROUP);
         if self.request.is_starting && has_group && self.actual(Setting::KeepLatest) != 0 {
             let command = group_command("set", &self.topic.name, QUEUE_GROUP);
             let text = format!(
