@@ -102,10 +102,11 @@ impl GroupPartition {
         self.latest()?.outdated.get(&seq).copied()
     }
 
-    /// Whether a message has superseded one that is still leased.
+    /// Whether an earlier message may yet be dropped in favor of this one: it is still leased, or awaits its comparison.
     #[must_use]
-    pub fn follows_lease(&self, seq: Seq) -> bool {
-        self.latest().is_some_and(|latest| latest.outdated.iter().any(|(_, by)| *by == seq))
+    pub fn may_replace_earlier(&self, seq: Seq) -> bool {
+        let Some(Latest { outdated, uncompared, .. }) = self.latest() else { return false };
+        outdated.values().chain(uncompared.pairs.range(..seq).map(|(_, later)| later)).any(|later| *later == seq)
     }
 
     /// Keeps a leased message although a later one has arrived during its lease.

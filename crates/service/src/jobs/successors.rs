@@ -74,6 +74,19 @@ impl Queue {
         }
     }
 
+    /// Forgets where those of these jobs lead that are no longer superseded, as after a seek. Returns whether there was one.
+    pub async fn forget_replayed(&self, caller: &Caller, group: Option<&str>, ids: Vec<String>) -> bool {
+        let check = |id: String| async move {
+            let is_replayed = self.read_link(caller, group, id.clone()).await.is_none();
+            if is_replayed {
+                lock(&self.successors.0).pop(&(group.map(str::to_owned), id));
+            }
+            is_replayed
+        };
+        let checks = stream::iter(ids).map(check).buffer_unordered(JOBS_AT_ONCE);
+        checks.collect::<Vec<_>>().await.contains(&true)
+    }
+
     async fn read_link(&self, caller: &Caller, group: Option<&str>, id: String) -> Option<(String, String)> {
         let job = self.find_job(MessageId::parse(&id)?, group.map(str::to_owned)).await.ok()?;
         let response = confirmed(self.query(caller, queries::Job { job }).await).ok()?;

@@ -143,10 +143,10 @@ pub(super) fn note_stand_in(state: &mut State, job: Parent) {
     }
 }
 
-/// Whether a job runs in place of another, or will if that one's lease fails.
+/// Whether a job runs in place of another, or will if that one's lease fails or their keys prove equal.
 pub(super) fn stands_in(state: &State, job: Parent) -> bool {
     state.parents_of(job.group).is_some_and(|parents| parents.stand_ins.contains_key(&job))
-        || state.groups[&job.group].partitions[job.partition.index()].follows_lease(job.seq)
+        || state.groups[&job.group].partitions[job.partition.index()].may_replace_earlier(job.seq)
 }
 
 pub(super) fn close_cancel(state: &mut State, parent: Parent) -> Outcome {

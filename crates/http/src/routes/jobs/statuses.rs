@@ -90,6 +90,16 @@ async fn read_last_successors(
         let last: Vec<_> = ids.iter().map(|id| node.queue().last_known_successor(group, id)).collect();
         let mut outcomes = read(node, &last, group, wait_ends_at).await?;
 
+        let found = ids
+            .iter()
+            .zip(&last)
+            .zip(&outcomes)
+            .filter(|((id, last), outcome)| id != last && matches!(outcome, Some(Ok(_))));
+        let replaced = found.map(|((id, _), _)| id.clone()).collect();
+        if node.queue().forget_replayed(&node.caller, group, replaced).await {
+            continue;
+        }
+
         let mut links = Vec::new();
         for (id, outcome) in last.into_iter().zip(&mut outcomes) {
             let job = outcome.as_ref().and_then(|outcome| outcome.as_ref().ok());

@@ -63,6 +63,11 @@ fn superseded_job_is_followed_to_the_one_that_runs() {
 
     let plain = mail.api.post("/v1/jobs/status", json!({"ids": [ids[0]]})).expect(200).json();
     assert_eq!(plain["results"][0]["job"]["superseded_by"]["id"], ids[1]);
+
+    // A job that is replayed has a status of its own again.
+    mail.api.topic("mail/groups/default").patch(json!({"fair": false})).expect(200);
+    mail.post("/groups/default/seek", r#"{"to":"earliest"}"#).expect(200);
+    assert_fields(&follow(&[&ids[0]], None)[0]["job"], json!({"id": ids[0], "state": "pending"}));
 }
 
 #[test]

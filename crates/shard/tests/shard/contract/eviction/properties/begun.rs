@@ -213,7 +213,7 @@ impl Task {
         let is_running = before == JobState::Leased;
 
         // A job that would run in place of a leased one must stay.
-        let stands_in = self.history.shard.state().groups[&QUEUE].partitions[0].follows_lease(seq);
+        let stands_in = self.history.shard.state().groups[&QUEUE].partitions[0].may_replace_earlier(seq);
         let job = self.jobs[&seq].job;
         let is_replaced = |(other, it): (&Seq, &Known)| {
             it.job.key == job.key && it.job.is_unique && self.status(*other).state == JobState::Leased

@@ -11,8 +11,8 @@ use mortarmq_shard::record::{NewRecord, key_hash};
 use mortarmq_shard::settings::Preset;
 use mortarmq_shard::uniqueness::{DISTINCT_HEADER, UNIQUE_HEADER};
 use mortarmq_shard::{
-    Applied, BatchBuilder, ChangeGroup, Command, Defaults, Effect, Grant, PublishRunBuilder, RecordSizes, Setting,
-    SettingsPatch, SettleItem, SettleKind, Take, Times, Trim,
+    Applied, BatchBuilder, ChangeGroup, ChangeJob, Command, Defaults, Effect, Grant, JobAction, PublishRunBuilder,
+    RecordSizes, Setting, SettingsPatch, SettleItem, SettleKind, Take, Times, Trim,
 };
 use mortarmq_types::{ClusterTime, MemberId, Mutant, Partition, ProducerId, ProducerSeq, Seq, mutants};
 use mortarmq_util::Rng;
@@ -87,6 +87,28 @@ fn kept_of_colliding(apply_version: u32, delay_ms: u64) -> Vec<u64> {
 
     task.history.compare_keys(|_, later| later.get() != 3);
     (1..=3).filter(|seq| !task.state(Seq::new(*seq)).has_ended()).collect()
+}
+
+#[test]
+fn p4_cancel_of_a_parent_spares_a_child_that_is_about_to_supersede() {
+    let mut task = Task::new(0, 6);
+    task.history.run(&create_group("default"));
+    for _ in 0..2 {
+        task.history.apply(publish(b"a", true, Times { delay_ms: 0, ttl_ms: 0 }));
+    }
+    task.run_alone(&task.look_ahead_command());
+
+    let (group, partition, seq) = ("default".to_owned(), Partition::ZERO, Seq::new(2));
+    task.run_alone(&Command::ChangeJob(ChangeJob {
+        topic: TOPIC,
+        group,
+        partition,
+        seq,
+        action: JobAction::CancelAfterRun,
+        request_id: 0,
+    }));
+    task.history.compare_keys(|_, _| true);
+    assert_eq!([Seq::FIRST, seq].map(|seq| task.state(seq).has_ended()), [true, false]);
 }
 
 #[test]
