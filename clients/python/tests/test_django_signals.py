@@ -9,10 +9,10 @@ from django.db import transaction
 from django_project.fixtures import *  # noqa: F403
 from django_project.fixtures import outcome
 from harness import until
+from mortarmq._dispatcher.dispatcher import Receive
+from mortarmq._dispatcher.requests import work_request
+from mortarmq._dispatcher.state import Attempt
 from mortarmq.tasks import Reject, TaskWorker
-from mortarmq.tasks._worker.dispatcher import Receive
-from mortarmq.tasks._worker.requests import work_request
-from mortarmq.tasks._worker.state import Attempt
 
 
 @pytest.fixture

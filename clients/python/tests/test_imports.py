@@ -35,3 +35,10 @@ def test_imports_form_no_cycle_at_run_time():
     assert "mortarmq.tasks.job" in graph["mortarmq.tasks.task"]
     # It raises a `CycleError` that names the modules.
     TopologicalSorter(graph).prepare()
+
+
+def test_plain_workers_import_nothing_of_tasks():
+    for module, file in MODULES.items():
+        if module.startswith(("mortarmq._dispatcher", "mortarmq._handlers", "mortarmq.worker")):
+            imports = imports_in(ast.parse(file.read_bytes()), ".".join(file.parent.relative_to(SOURCE).parts))
+            assert [it for it in imports if it.startswith("mortarmq.tasks")] == [], module

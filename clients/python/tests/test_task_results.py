@@ -185,7 +185,7 @@ def test_timeout_ends_a_wait_inside_a_job(app, serve):
 
 
 def test_worker_stops_asking_for_a_task_with_many_waiting_jobs(app, serve, caplog, monkeypatch):
-    monkeypatch.setattr("mortarmq.tasks._worker.dispatcher._WAITING_MAX", 2)
+    monkeypatch.setattr("mortarmq._dispatcher.dispatcher._WAITING_MAX", 2)
     child = app.task(lambda: 42, name="child").options(delay=3600).enqueue()
     parent = app.task(lambda: child.result(), name="parent")
     jobs = [parent.enqueue() for _ in range(4)]

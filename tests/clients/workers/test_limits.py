@@ -9,14 +9,14 @@ from .sites import CLIENTS
 
 # Each has its name in Python, its name in TypeScript, and the factor between their units.
 LIMITS = [
-    ("tasks._worker.state:BLOCKED_AFTER", "dispatcher/slots:BLOCKED_MS", 1000),
-    ("tasks._worker.state:BLOCKED_LEASES_MAX", "command/runner-state:BLOCKED_LEASES_MAX", 1),
-    ("tasks._worker.state:STOP_TIMEOUT", "dispatcher/protocol:CANCELLATION_MS", 1000),
-    ("tasks._worker.dispatcher:_START_TIMEOUT", "dispatcher/protocol:START_WAIT_MS", 1000),
-    ("tasks._worker.dispatcher:_WAITING_MAX", "dispatcher/dispatcher:WAITING_MAX", 1),
-    ("tasks._worker.dispatcher:_SUSPECTS_MAX", "dispatcher/jobs:SUSPECTS_MAX", 1),
-    ("tasks._worker.lanes:_EARLY_POLLS", "dispatcher/intake:EARLY_POLLS", 1),
-    ("tasks._worker.leases:_BATCH_BYTES_MAX", "dispatcher/route:SETTLEMENTS_BYTES_MAX", 1),
+    ("_dispatcher.state:BLOCKED_AFTER", "dispatcher/slots:BLOCKED_MS", 1000),
+    ("_dispatcher.state:BLOCKED_LEASES_MAX", "command/runner-state:BLOCKED_LEASES_MAX", 1),
+    ("_dispatcher.state:STOP_TIMEOUT", "dispatcher/protocol:CANCELLATION_MS", 1000),
+    ("_dispatcher.dispatcher:_START_TIMEOUT", "dispatcher/protocol:START_WAIT_MS", 1000),
+    ("_dispatcher.dispatcher:_WAITING_MAX", "dispatcher/dispatcher:WAITING_MAX", 1),
+    ("_dispatcher.dispatcher:_SUSPECTS_MAX", "dispatcher/jobs:SUSPECTS_MAX", 1),
+    ("_dispatcher.lanes:_EARLY_POLLS", "dispatcher/intake:EARLY_POLLS", 1),
+    ("_dispatcher.leases:_BATCH_BYTES_MAX", "dispatcher/route:SETTLEMENTS_BYTES_MAX", 1),
     ("_command.child:_HEARTBEAT_INTERVAL", "dispatcher/slots:HEARTBEAT_MS", 1000),
     ("_command.pool:_BLOCKED_MAX", "command/runner-state:BLOCKED_MAX_MS", 1000),
     ("_command.pool:_RETIRED_PER_PROCESS", "command/pool:RETIRED_PER_PROCESS", 1),

@@ -16,6 +16,8 @@ from ._http import ConnectError, HttpRequest, Response, Timeouts, TransportError
 from ._nodes import Nodes
 from .message import Delivery, log
 
+TRANSIENT = (errors.OutcomeUnknownError, errors.UnavailableError, errors.UnreachableError)
+"""The errors that a worker outlasts."""
 # The broker remembers an idempotency key for at least 60 s (P3). A later retry could store the message again.
 _REPEAT_WINDOW = 50.0
 _FIRST_PAUSE = 0.02

@@ -15,7 +15,6 @@ from psycopg.pq import TransactionStatus
 from psycopg.rows import tuple_row
 from psycopg_pool import AsyncConnectionPool, ConnectionPool, NullConnectionPool, PoolTimeout, TooManyRequests
 
-from ._consumer.handler import IdempotentCall, SetupError, mark_outage
 from ._database import check_finished
 from ._database.decorator import AsyncDecorator, BusinessKey, Decorator, IdempotentFunction, check_key
 from ._database.outbox import DEFAULT_TABLE, async_insert, encode_row, insert
@@ -29,6 +28,7 @@ from ._database.table import (
     STORE_OUTCOME,
 )
 from ._durations import Duration
+from ._handlers.checks import IdempotentCall, SetupError, mark_outage
 
 # A commit evaluates this cursor and fails, and a rollback removes it. That covers what bypasses `_CheckedCursor`.
 _GUARD = "DECLARE _mortarmq_guard CURSOR WITH HOLD FOR SELECT concat('an idempotent function must not commit')::int"

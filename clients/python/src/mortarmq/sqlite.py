@@ -7,10 +7,10 @@ from collections.abc import Callable, Iterator
 from contextlib import closing, contextmanager
 from typing import Any
 
-from ._consumer.handler import IdempotentCall, mark_outage
 from ._database import check_finished
 from ._database.decorator import BusinessKey, Decorator, IdempotentFunction, check_key
 from ._database.table import CREATE_IN_SQLITE, READ_OUTCOME, RECORD, STORE_OUTCOME, add_columns_in_sqlite
+from ._handlers.checks import IdempotentCall, mark_outage
 
 _RECORD, _READ_OUTCOME, _STORE_OUTCOME = (it.replace("%s", "?") for it in (RECORD, READ_OUTCOME, STORE_OUTCOME))
 _BUSY_TIMEOUT = 30

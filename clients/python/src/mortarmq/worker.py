@@ -13,7 +13,13 @@ from contextlib import closing, contextmanager, suppress
 from contextvars import Context, copy_context
 
 from ._consumer import Consumer, Options
-from ._consumer.handler import (
+from ._consumer.leases import ACK, RELEASE, Lease, Settlement
+from ._consumer.runtime import Tasks, Threads, is_current
+from ._context import copy_for_job, empty_context
+from ._coroutines import complete
+from ._durations import Duration, milliseconds, seconds
+from ._fork import ProcessId, process_id
+from ._handlers.checks import (
     OUTAGE_PAUSE,
     HandlerCall,
     SetupError,
@@ -21,12 +27,7 @@ from ._consumer.handler import (
     find_mistake,
     is_outage,
 )
-from ._consumer.leases import ACK, RELEASE, Lease, Settlement
-from ._consumer.runtime import Tasks, Threads, complete, is_current
-from ._consumer.signals import remove_event_loop_handlers, reset_in_children, stop_on_signals
-from ._context import copy_for_job, empty_context
-from ._durations import Duration, milliseconds, seconds
-from ._fork import ProcessId, process_id
+from ._signals import remove_event_loop_handlers, reset_in_children, stop_on_signals
 from .client import AsyncClient, Client
 from .errors import Postpone, Reject, Retry
 from .message import Delivery, Publish, handled, log

@@ -7,8 +7,8 @@ from django.apps import apps
 from django.db import transaction
 from django.dispatch import receiver
 
+from mortarmq._dispatcher.requests import work_request
 from mortarmq.tasks import Postpone, Reject, Retry, current_job, step
-from mortarmq.tasks._worker.requests import work_request
 
 from .fixtures import outcome
 from .models import Payment

@@ -4,8 +4,8 @@ import json
 import math
 
 from mortarmq._command.channel import Exit, Log, Logged
-from mortarmq.tasks._worker import protocol
-from mortarmq.tasks._worker.protocol import LEASE_ENDS_AT, Conclusion, Settlement
+from mortarmq._dispatcher import protocol
+from mortarmq._dispatcher.protocol import LEASE_ENDS_AT, Conclusion, Settlement
 
 HEARTBEAT_INTERVAL = 0.25
 REPORTS = {"wait": protocol.Waiting, "wake": protocol.Resuming, "advance": protocol.Advanced}

@@ -13,11 +13,11 @@ import mortarmq.client
 from mortarmq import Client, _retry
 from mortarmq._command import inbox, process, supervisor
 from mortarmq._command.arguments import Arguments
+from mortarmq._dispatcher import declarer, lanes, monitor
+from mortarmq._dispatcher.protocol import TaskInfo
 from mortarmq._fork import PerProcess
 from mortarmq.message import log
-from mortarmq.tasks import App, TaskWorker, worker
-from mortarmq.tasks._worker import declarer, lanes, local, monitor
-from mortarmq.tasks._worker.protocol import TaskInfo
+from mortarmq.tasks import App, TaskWorker, _local, worker
 
 from .broker import Broker
 from .clock import Clock, Event
@@ -92,7 +92,7 @@ class World:
             "random": SimpleNamespace(uniform=max),
             "_LockGate": lambda: Event(clock),
         }
-        for module in (_retry, mortarmq.client, declarer, lanes, local, monitor, process, supervisor, worker):
+        for module in (_local, _retry, mortarmq.client, declarer, lanes, monitor, process, supervisor, worker):
             for name in fakes.keys() & vars(module):
                 self._patch(module, name, fakes[name])
         for module in (declarer, lanes, supervisor):
@@ -168,7 +168,7 @@ class World:
                 return 1
             return 0
 
-        self._patch(local, "Runner", create_runner)
+        self._patch(_local, "Runner", create_runner)
         self._patch(worker, "declaration_of", lambda *_: self._declaration)
         app = App(self._connect())
         app.task(name="plain")(lambda: None)

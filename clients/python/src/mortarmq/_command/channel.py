@@ -7,8 +7,8 @@ import threading
 from contextlib import suppress
 from typing import Any, NamedTuple, TypedDict, get_args
 
-from ..tasks._worker.protocol import Command, Event
-from ..tasks._worker.requests import Settled
+from .._dispatcher.protocol import Command, Event
+from .._dispatcher.requests import Settled
 
 CHILD_VARIABLE = "MORTARMQ_WORKER_CHILD"
 """Marks a process as a child. Its value is the JSON of its `Orders`."""

@@ -17,20 +17,20 @@ from contextlib import contextmanager
 from types import FunctionType
 from typing import NoReturn
 
-from .._consumer.signals import STOP_SIGNALS, reset_in_children
+from .._dispatcher.protocol import Declaration, TaskInfo
+from .._dispatcher.requests import Settled
+from .._signals import STOP_SIGNALS, reset_in_children
 from ..client import Client
 from ..errors import MortarMQError
 from ..message import log
 from ..tasks import App, TaskWorker, _django
-from ..tasks._declaration import Declaration, declaration_of
+from ..tasks._declaration import declaration_of
 from ..tasks._definition import Definition
 from ..tasks._failure import summarize
 from ..tasks._runner.execution import current_programs
 from ..tasks._runner.programs import track_programs
 from ..tasks._runner.runner import Runner
 from ..tasks._waiting import Wait
-from ..tasks._worker.protocol import TaskInfo
-from ..tasks._worker.requests import Settled
 from .arguments import Arguments, UsageError
 from .channel import Channel, ChildMessage, Exit, Failed, Hello, Log, Orders, Settings
 from .dev import check_address

@@ -6,7 +6,7 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 from typing import Any
 
-from ..tasks._worker.local import TICK
+from .._dispatcher.local import TICK
 from .process import Child
 
 

@@ -6,10 +6,10 @@ becomes a suspect, which runs alone in a fresh process, where its fault would be
 
 import math
 
+from .._dispatcher.dispatcher import Dispatcher
+from .._dispatcher.protocol import RELEASE, Settlement
+from .._dispatcher.state import BLOCKED_LEASES_MAX, STOP_TIMEOUT, Attempt, RunnerState, list_ids
 from ..message import log
-from ..tasks._worker.dispatcher import Dispatcher
-from ..tasks._worker.protocol import RELEASE, Settlement
-from ..tasks._worker.state import BLOCKED_LEASES_MAX, STOP_TIMEOUT, Attempt, RunnerState, list_ids
 from .arguments import Arguments
 
 _BLOCKED_MAX = 10.0

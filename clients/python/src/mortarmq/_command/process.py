@@ -11,9 +11,9 @@ from collections import deque
 from collections.abc import Sequence
 from contextlib import suppress
 
-from .._consumer.signals import STOP_SIGNALS
-from ..tasks._worker.clock import monotonic
-from ..tasks._worker.state import RunnerState
+from .._dispatcher.clock import monotonic
+from .._dispatcher.state import RunnerState
+from .._signals import STOP_SIGNALS
 from .channel import CHILD_VARIABLE, Channel, Exit, Log, Orders, ParentMessage
 from .logs import fields_of
 

@@ -6,7 +6,7 @@ An app may take something at its import that only one process can have, such as 
 import math
 from collections.abc import Sequence
 
-from ..tasks._worker.state import RunnerState
+from .._dispatcher.state import RunnerState
 
 FAILURES_MAX = 5
 _PAUSE = 1.0

@@ -12,19 +12,19 @@ import threading
 import time
 from contextlib import ExitStack
 
-from .._consumer.signals import STOP_SIGNALS
+from .._dispatcher.clock import monotonic
+from .._dispatcher.lanes import Lanes
+from .._dispatcher.local import TICK
+from .._dispatcher.monitor import Monitor
+from .._dispatcher.protocol import TaskInfo
+from .._dispatcher.requests import Settled
+from .._dispatcher.state import RunnerState
 from .._fork import PerProcess
 from .._sessions import end_session
+from .._signals import STOP_SIGNALS
 from ..client import Client
 from ..errors import MortarMQError
 from ..message import log
-from ..tasks._worker.clock import monotonic
-from ..tasks._worker.lanes import Lanes
-from ..tasks._worker.local import TICK
-from ..tasks._worker.monitor import Monitor
-from ..tasks._worker.protocol import TaskInfo
-from ..tasks._worker.requests import Settled
-from ..tasks._worker.state import RunnerState
 from ..tasks.worker import log_start, log_stop
 from . import relay
 from .arguments import Arguments

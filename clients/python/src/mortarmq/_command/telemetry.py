@@ -6,9 +6,9 @@ import threading
 import traceback
 from collections.abc import Callable
 
+from .._dispatcher.requests import Settled, record_spans
 from ..client import Client
 from ..message import log
-from ..tasks._worker.requests import Settled, record_spans
 from .channel import Log, Logged
 
 _BACKLOG_MAX = 10_000

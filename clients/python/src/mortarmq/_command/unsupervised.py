@@ -8,7 +8,7 @@ from contextlib import suppress
 from multiprocessing.connection import Connection
 from multiprocessing.process import BaseProcess
 
-from .._consumer.signals import stop_on_signals
+from .._signals import stop_on_signals
 from ..errors import MortarMQError
 from ..message import log
 from ..tasks import TaskWorker

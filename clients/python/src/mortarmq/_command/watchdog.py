@@ -4,8 +4,8 @@ import os
 import signal
 from contextlib import suppress
 
-from .._consumer.signals import STOP_SIGNALS
 from .._sessions import end_session
+from .._signals import STOP_SIGNALS
 
 
 class Watchdog:

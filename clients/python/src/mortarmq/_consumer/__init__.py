@@ -4,33 +4,30 @@ A busy worker does not poll: each settlement also asks for the next messages, wh
 """
 
 import math
-import os
-import socket
 import threading
 import time
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any
-from urllib.parse import quote
 
+from .._dispatcher.protocol import BATCH_MAX
+from .._dispatcher.requests import worker_headers
 from .._durations import milliseconds
 from .._operations import path, transaction
-from .._retry import Request, Settling
+from .._retry import TRANSIENT, Request, Settling
 from ..errors import (
     ForbiddenError,
     MortarMQError,
     NotFoundError,
     OutcomeUnknownError,
     StaleLeaseError,
-    UnavailableError,
     UnreachableError,
 )
 from ..message import Publish, decode_delivery, encode_batch, log
-from .leases import ACK, BATCH_MAX, COMMITTED, RELEASE, Key, Lease, Leases, Settlement
+from .leases import ACK, COMMITTED, RELEASE, Key, Lease, Leases, Settlement
 from .runtime import Tasks, Threads
 
-TRANSIENT = (OutcomeUnknownError, UnavailableError, UnreachableError)
 _POLL_WAIT = 1.0
 """A stopping worker waits for its last poll. If it hung up, the leases in a response on its way would expire."""
 _TICK = 0.05
@@ -465,11 +462,6 @@ class Consumer:
     def _warn(self, text: str) -> None:
         if not self._is_done:
             log.warning("%s/%s: %s", self._options.topic, self._options.group, text)
-
-
-def worker_headers() -> dict[str, str]:
-    """The broker shows this name to the operator."""
-    return {"X-Narad-Client": f"mortarmq-python {quote(os.fsencode(socket.gethostname()))[:96]}:{os.getpid()}"}
 
 
 def _ended(batch: list[Lease], response: Any) -> list[Lease]:

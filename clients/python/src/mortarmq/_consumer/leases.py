@@ -8,11 +8,8 @@ from itertools import groupby, islice
 from operator import attrgetter
 from typing import Literal, NamedTuple
 
+from .._dispatcher.protocol import BATCH_MAX
 from ..message import Delivery
-
-BATCH_MAX = 100
-"""The broker's limit on the messages of one consume or ack."""
-
 
 type Key = tuple[int, str]
 

@@ -6,53 +6,18 @@ in one step. An event loop beside the handler threads would cost a quarter of th
 
 import asyncio
 import functools
-import itertools
 import threading
 import time
 from collections.abc import Callable, Coroutine, Iterator
 from contextlib import contextmanager, suppress
-from typing import Any, cast
+from typing import Any
 
+from .._coroutines import complete
+from .._heartbeat import Heartbeat
 from .._retry import Request
 from ..client import AsyncClient, Client
 
 type Condition = Callable[[], object]
-
-_HEARTBEAT = 0.25
-_CATCH_UP_BEATS = 3
-"""After a block, handlers get this many heartbeats to read what has arrived."""
-
-
-class Heartbeat:
-    """Notices when handlers block an event loop."""
-
-    def __init__(self, loop: asyncio.AbstractEventLoop, on_beat: Callable[[], None] = lambda: None) -> None:
-        self._loop, self._on_beat = loop, on_beat
-        self._beats: tuple[float, ...] = ()
-        self._beat()
-
-    def record_progress(self) -> None:
-        self._progress_at = time.monotonic()
-
-    def blocked_for(self) -> float:
-        """Seconds since the event loop was last seen to make progress."""
-        return time.monotonic() - self._progress_at
-
-    def caught_up_to(self) -> float:
-        """The time up to which waiting handlers could read what has arrived. It lags during and after a block."""
-        times = (*self._beats, time.monotonic())
-        was_blocked = any(later - earlier > 2 * _HEARTBEAT for earlier, later in itertools.pairwise(times))
-        return times[0] if was_blocked else times[-1]
-
-    def stop(self) -> None:
-        """Call it on the loop's thread."""
-        self._timer.cancel()
-
-    def _beat(self) -> None:
-        self.record_progress()
-        self._beats = (*self._beats[-_CATCH_UP_BEATS:], time.monotonic())
-        self._on_beat()
-        self._timer = self._loop.call_later(_HEARTBEAT, self._beat)
 
 
 class Threads:
@@ -135,15 +100,6 @@ class Tasks(Heartbeat):
     def close(self) -> None:
         self._timer.cancel()
         self._blocking_client.close()
-
-
-def complete[T](coroutine: Coroutine[Any, Any, T]) -> T:
-    """Runs a coroutine on this thread. Everything that it awaits must block instead of suspending."""
-    try:
-        coroutine.send(None)
-    except StopIteration as end:
-        return cast(T, end.value)
-    raise AssertionError("a blocking coroutine has suspended")
 
 
 def is_current(task: asyncio.Task[None]) -> bool:

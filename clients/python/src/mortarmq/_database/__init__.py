@@ -3,7 +3,7 @@
 import inspect
 from uuid import UUID
 
-from .._consumer.handler import check_not_postponed, find_mistake
+from .._handlers.checks import check_not_postponed, find_mistake
 from ..message import Delivery, Publish
 
 

@@ -8,7 +8,7 @@ from contextlib import suppress
 from typing import TYPE_CHECKING, Any, Concatenate, NamedTuple, Protocol, overload
 from uuid import UUID
 
-from .._consumer.handler import DECLARE_TASK, MAY_SKIP, SetupError, check_callable
+from .._handlers.checks import DECLARE_TASK, MAY_SKIP, SetupError, check_callable
 from .._signatures import annotated_signature_of
 from ..errors import Reject
 from ..message import Delivery, handled

@@ -13,12 +13,11 @@ from typing import Any, cast
 from django.db import connections
 
 from .. import views
+from .._dispatcher.protocol import GROUP, Settlement
 from ..client import Client
 from ..errors import MortarMQError, Reject
 from ..message import log
-from ..tasks._definition import GROUP
 from ..tasks._runner.execution import Execution, current_execution, logged_error
-from ..tasks._worker.protocol import Settlement
 from . import _results
 from ._framework import FAILED, READY, RUNNING, base, signals
 

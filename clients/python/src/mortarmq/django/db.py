@@ -13,7 +13,6 @@ from django.db import DEFAULT_DB_ALIAS, InterfaceError, NotSupportedError, Opera
 from django.db.backends.base.base import BaseDatabaseWrapper
 from django.db.models.signals import post_migrate
 
-from .._consumer.handler import DECLARE_TASK, MAY_SKIP, IdempotentCall, mark_outage
 from .._database import check_finished, key_text
 from .._database.decorator import first_result, scope_problem
 from .._database.sql import find_transaction_control
@@ -27,6 +26,7 @@ from .._database.table import (
     STORE_OUTCOME,
     add_columns_in_sqlite,
 )
+from .._handlers.checks import DECLARE_TASK, MAY_SKIP, IdempotentCall, mark_outage
 from .._signatures import signature_of
 from .._test_brokers import is_test_running
 from ..tasks import current_job

@@ -3,7 +3,7 @@
 import inspect
 from collections.abc import Callable
 
-from .._consumer.handler import check_callable
+from .._handlers.checks import check_callable
 from .middleware import provided_parameters
 
 

@@ -9,7 +9,7 @@ from contextlib import contextmanager, suppress
 from types import NoneType, SimpleNamespace, UnionType
 from typing import Any, NamedTuple, NoReturn
 
-from .._consumer.handler import MAY_SKIP
+from .._handlers.checks import MAY_SKIP
 from .._signatures import annotations_of, signature_of
 from ..message import Publish
 from ._key import canonical, with_sorted_sets

@@ -3,16 +3,13 @@
 import sys
 from collections.abc import Callable, Sequence
 from pathlib import Path
-from typing import Any
 
+from .._dispatcher.protocol import Declaration
 from .._operations.schedules import encode_schedule
 from .._signatures import signature_of
 from ..message import Outgoing
 from ._definition import Definition
 from ._registry import Registry
-
-type Declaration = dict[str, Any]
-"""The body of `POST /v1/declarations`, without `worker` and `phase`."""
 
 _SOURCE_BYTES_MAX = 200
 """The broker's limit."""

@@ -7,8 +7,8 @@ from collections.abc import Callable, Mapping
 from typing import TYPE_CHECKING, Any, TypedDict
 from zoneinfo import ZoneInfo
 
-from .._consumer.handler import DECLARE_TASK
 from .._durations import Duration, milliseconds, seconds
+from .._handlers.checks import DECLARE_TASK
 from .._signatures import signature_of
 from ..message import TOPIC_NAME
 from ._codec import Codec
@@ -17,9 +17,6 @@ from .middleware import provided_parameters
 
 if TYPE_CHECKING:
     from ..django._project import Project
-
-GROUP = "default"
-"""The consumer group of every task."""
 
 
 class TaskOptions(TypedDict, total=False):

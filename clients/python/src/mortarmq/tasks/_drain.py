@@ -8,20 +8,20 @@ from collections import Counter
 from collections.abc import Collection
 from contextlib import closing, suppress
 
+from .._dispatcher.clock import monotonic
+from .._dispatcher.local import TICK, LocalDispatcher
+from .._dispatcher.logs import identify
+from .._dispatcher.protocol import GROUP, Settlement
+from .._dispatcher.state import Attempt
 from ..client import Client
 from ..errors import JobConflictError, NotFoundError
 from ..views import Job, JobFilter
 from ._declaration import declaration_of
-from ._definition import GROUP
+from ._local import LocalWorker
 from ._registry import Registry
 from ._runner.event_loop import EventLoop
 from ._runner.routines import DeadRoutine, check_tasks
 from ._status import has_ended, read_jobs
-from ._worker.clock import monotonic
-from ._worker.local import TICK, LocalDispatcher, LocalWorker
-from ._worker.logs import identify
-from ._worker.protocol import Settlement
-from ._worker.state import Attempt
 
 _REPEATS_MAX = 1000
 """The highest `max_attempts`. A job that runs more often without success probably never ends."""

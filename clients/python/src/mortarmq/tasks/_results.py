@@ -19,16 +19,15 @@ from itertools import islice
 from typing import Any, cast
 
 from .. import views
-from .._consumer import TRANSIENT
+from .._dispatcher.protocol import GROUP
 from .._durations import milliseconds
 from .._fork import PerProcess
 from .._nodes import Nodes
 from .._operations import segment
-from .._retry import Request, error_of_item, is_certificate_error, is_temporary
+from .._retry import TRANSIENT, Request, error_of_item, is_certificate_error, is_temporary
 from ..client import Client
 from ..errors import InvalidRequestError, MortarMQError, UnavailableError
 from ..message import log
-from ._definition import GROUP
 
 _LANES = 4
 _IDS_MAX = 1000

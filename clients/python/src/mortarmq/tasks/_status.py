@@ -1,21 +1,15 @@
 """Reads the states of many jobs, and the values that a job has saved."""
 
-import re
 from collections.abc import Sequence
 from typing import Any, cast
 
 from .. import views
+from .._dispatcher.protocol import GROUP
 from .._operations import Operation, segment
 from .._operations.jobs import ENDED
 from .._retry import Request
 from ..errors import NotFoundError
-from ._definition import GROUP
 from ._results import answers_of
-
-PROGRESS = "progress"
-WAITING_FOR = "waiting_for"
-NO_STEP = re.compile(rf"{PROGRESS}|{WAITING_FOR}|(.*/)?\$[^/]*")
-"""The names of the values that steps save beside their own."""
 
 
 def read_jobs(ids: Sequence[str]) -> Operation[dict[str, views.Job | None]]:

@@ -5,11 +5,12 @@ from contextlib import suppress
 
 from .. import _operations as operations
 from .. import views
+from .._dispatcher.protocol import GROUP
 from .._operations import Operation
 from .._operations.settings import check_existing
 from ..errors import ConflictError, ForbiddenError, InvalidRequestError, NotFoundError
 from ..message import log
-from ._definition import GROUP, Definition
+from ._definition import Definition
 
 _PRESET: views.Preset = "jobs"
 

@@ -11,12 +11,12 @@ from contextlib import nullcontext, suppress
 from typing import Any, cast
 
 from .. import views
+from .._dispatcher.logs import identify
 from ..client import Client
 from ..errors import UnavailableError, UnreachableError
 from ..message import log
 from ._results import Query, results_of
 from ._runner.execution import current_execution
-from ._worker.logs import identify
 
 type Steps[T] = Generator[tuple[Future[Any], float], None, T]
 """Yields a future and a timeout, and continues when either has ended."""

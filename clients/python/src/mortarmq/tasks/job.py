@@ -5,12 +5,12 @@ import time
 from typing import Any, NamedTuple, cast
 
 from .. import views
+from .._dispatcher.protocol import GROUP
 from .._durations import Duration, seconds
 from .._operations import Operation
 from .._operations.jobs import ENDED
 from ..errors import ForbiddenError
 from . import _django
-from ._definition import GROUP
 from ._registry import Registry
 from ._status import read_progress
 from ._waiting import Steps, Wait, run, run_async

@@ -6,7 +6,7 @@ from contextlib import AsyncExitStack, ExitStack, asynccontextmanager, contextma
 from dataclasses import FrozenInstanceError, dataclass
 from typing import TYPE_CHECKING, Any, cast
 
-from .._consumer.handler import check_callable
+from .._handlers.checks import check_callable
 from .._signatures import signature_of
 
 

@@ -21,7 +21,7 @@ from collections.abc import Awaitable, Callable, Iterable
 from datetime import datetime, timedelta
 from typing import Any, Concatenate, Literal, Protocol, cast, overload
 
-from .._consumer.runtime import complete
+from .._coroutines import complete
 from .._durations import Duration, milliseconds, seconds
 from ..errors import Postpone, Reject
 from ._codec import JSON, result_converter

@@ -8,15 +8,16 @@ from typing import Any, Generic, NoReturn, ParamSpec, Protocol, TypeVar, cast, o
 
 from .. import _operations as operations
 from .. import views
-from .._consumer.handler import is_in_idempotent_call
 from .._database import outbox
+from .._dispatcher.protocol import GROUP
 from .._durations import Duration, seconds
+from .._handlers.checks import is_in_idempotent_call
 from .._operations import Operation
 from ..errors import Reject
 from ..message import Outgoing, check_str, log
 from . import _django
 from ._checks import check_dead_handler
-from ._definition import GROUP, Definition
+from ._definition import Definition
 from ._follow_ups import publish_options
 from ._registry import Registry
 from ._runner.execution import current_execution

@@ -5,16 +5,17 @@ import time
 from collections.abc import Iterable, Sequence
 from contextlib import closing
 
-from .._consumer.signals import stop_on_signals
+from .._dispatcher.clock import monotonic
+from .._dispatcher.local import TICK, LocalDispatcher
+from .._dispatcher.protocol import TaskInfo
 from .._durations import Duration, seconds
+from .._signals import stop_on_signals
 from ..message import log
 from . import _django
 from ._declaration import declaration_of
 from ._definition import Definition
+from ._local import LocalWorker
 from ._runner.routines import check_tasks
-from ._worker.clock import monotonic
-from ._worker.local import TICK, LocalDispatcher, LocalWorker
-from ._worker.protocol import TaskInfo
 from .app import App
 
 CONCURRENCY = 8

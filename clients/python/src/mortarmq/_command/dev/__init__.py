@@ -8,8 +8,8 @@ import threading
 import time
 from contextlib import closing
 
-from ..._consumer.signals import STOP_SIGNALS
 from ..._nodes import DEFAULT_URL, Nodes
+from ..._signals import STOP_SIGNALS
 from ..arguments import UsageError
 from ..process import describe_end
 from .broker import BrokerError, LocalBroker

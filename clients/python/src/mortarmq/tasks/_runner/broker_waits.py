@@ -8,8 +8,8 @@ from collections.abc import Callable
 from concurrent.futures import CancelledError
 from contextlib import suppress
 
-from .._worker.clock import monotonic
-from .._worker.protocol import Answered, Unanswered, Write
+from ..._dispatcher.clock import monotonic
+from ..._dispatcher.protocol import Answered, Unanswered, Write
 from .execution import Execution
 
 _SLOW_AFTER = 1.0

@@ -5,11 +5,11 @@ from contextlib import AsyncExitStack, ExitStack, suppress
 from contextvars import copy_context
 from typing import Any, cast
 
+from ..._dispatcher.logs import identify
 from ..._fork import ExitInChild
 from .._steps.branches import current_branch, own_branch
 from .._steps.lazy_begin import Call
 from .._steps.transactions import Watch
-from .._worker.logs import identify
 from ..middleware import Middleware, RunningJob
 from .execution import Execution, Suspension
 

@@ -5,14 +5,13 @@ import json
 import threading
 from collections.abc import Callable
 
-from ..._consumer import TRANSIENT
+from ..._dispatcher.protocol import ACK, COMMITTED, RELEASE, Settlement, Write
 from ..._operations import Operation, transaction
-from ..._retry import Request, encode_json
+from ..._retry import TRANSIENT, Request, encode_json
 from ...client import Client
 from ...errors import NotFoundError, OutcomeUnknownError, StaleLeaseError
 from ...message import Publish, encode_batch
 from .._follow_ups import FollowUps
-from .._worker.protocol import ACK, COMMITTED, RELEASE, Settlement, Write
 from .broker_waits import BrokerWait
 from .execution import Execution
 

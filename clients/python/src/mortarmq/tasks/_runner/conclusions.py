@@ -9,11 +9,11 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, suppress
 from contextvars import Context
 
+from ..._dispatcher.logs import JobLog
+from ..._dispatcher.protocol import Concluded, Concluding, Conclusion, Report, Settlement
 from ..._fork import ExitInChild
 from .._definition import Definition
 from .._failure import summarize
-from .._worker.logs import JobLog
-from .._worker.protocol import Concluded, Concluding, Conclusion, Report, Settlement
 from .execution import Execution
 
 _THREADS_MAX = 32

@@ -7,8 +7,8 @@ from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import suppress
 from contextvars import Context
 
-from ..._consumer.runtime import Heartbeat
-from .._worker.state import BLOCKED_AFTER
+from ..._dispatcher.state import BLOCKED_AFTER
+from ..._heartbeat import Heartbeat
 from .execution import current_execution
 
 _STOP_TIMEOUT = 1.0

@@ -11,14 +11,8 @@ from contextvars import Context, ContextVar, copy_context
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, NamedTuple, NoReturn, Protocol
 
-from ..._consumer.handler import check_not_postponed, find_mistake
-from ..._fork import ExitInChild
-from ...client import Client
-from ...errors import LeaseLostError
-from ...message import Delivery, Publish, decode_delivery, handled
-from .._follow_ups import FollowUps
-from .._worker.logs import JobLog, is_fatal
-from .._worker.protocol import (
+from ..._dispatcher.logs import JobLog, is_fatal
+from ..._dispatcher.protocol import (
     Advanced,
     Interrupting,
     Report,
@@ -30,6 +24,12 @@ from .._worker.protocol import (
     Waiting,
     restart_attempts,
 )
+from ..._fork import ExitInChild
+from ..._handlers.checks import check_not_postponed, find_mistake
+from ...client import Client
+from ...errors import LeaseLostError
+from ...message import Delivery, Publish, decode_delivery, handled
+from .._follow_ups import FollowUps
 from .programs import Programs
 
 if TYPE_CHECKING:

@@ -8,10 +8,10 @@ from concurrent.futures import wait
 from contextvars import Context
 
 from ..._context import flask_context
+from ..._dispatcher.clock import monotonic
 from ...message import log
 from .._failure import summarize
 from .._registry import Registry
-from .._worker.clock import monotonic
 from ..middleware import name_of
 from .event_loop import EventLoop
 

@@ -8,14 +8,14 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from contextvars import copy_context
 
-from ..._consumer.handler import OUTAGE_PAUSE, SetupError, is_outage
+from ..._dispatcher.protocol import ACK, RELEASE, STOPPED, VALUE_BYTES_MAX, Settlement
 from ..._durations import milliseconds
+from ..._handlers.checks import OUTAGE_PAUSE, SetupError, is_outage
 from ..._retry import encode_json
 from ...client import Client
 from ...errors import HandlerTimeoutError, Postpone, Reject, Retry
 from ...message import Publish, handled
 from .._failure import describe, summarize
-from .._worker.protocol import ACK, RELEASE, STOPPED, VALUE_BYTES_MAX, Settlement
 from .commit import Committer
 from .execution import Execution, Suspension, current_execution
 

@@ -9,8 +9,8 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import Any
 
+from ..._dispatcher.protocol import Killed, Report
 from ..._sessions import end_programs, has_variable
-from .._worker.protocol import Killed, Report
 
 _VARIABLE = "_MORTARMQ_ATTEMPT"
 _ENV_POSITION = 10

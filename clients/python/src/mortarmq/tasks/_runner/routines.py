@@ -8,13 +8,13 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from typing import Any
 
+from ..._dispatcher.logs import JobLog
+from ..._dispatcher.protocol import DEAD_LETTERS, GROUP, TaskInfo
 from ...client import Client
 from ...errors import Reject
 from ...message import Publish
-from .._definition import GROUP, Definition
+from .._definition import Definition
 from .._registry import Registry
-from .._worker.logs import JobLog
-from .._worker.protocol import DEAD_LETTERS, TaskInfo
 from ..listing import UNSEEN_CAUSES, DeadJob
 from ..middleware import Middleware, RunningJob, provided_parameters
 from .chain import Chain

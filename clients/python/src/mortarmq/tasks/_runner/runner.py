@@ -11,15 +11,15 @@ from contextlib import suppress
 from contextvars import copy_context
 from typing import Any
 
-from ..._consumer import TRANSIENT
 from ..._context import copy_for_job, empty_context
+from ..._dispatcher import protocol
+from ..._dispatcher.clock import monotonic
+from ..._dispatcher.protocol import Command, Conclusion, Event, Report, Settlement
+from ..._retry import TRANSIENT
 from ...errors import MortarMQError
 from .._definition import Definition
 from .._registry import Registry
 from .._topic import prepare_for_worker
-from .._worker import protocol
-from .._worker.clock import monotonic
-from .._worker.protocol import Command, Conclusion, Event, Report, Settlement
 from .broker_waits import report_slow_waits
 from .conclusions import Conclusions
 from .event_loop import EventLoop, OwnEventLoop

@@ -5,13 +5,12 @@ from concurrent.futures import CancelledError, Future
 from contextlib import suppress
 from typing import Any
 
-from ..._consumer import TRANSIENT
+from ..._dispatcher.clock import monotonic
+from ..._dispatcher.protocol import LEASE_ENDS_AT, Write
 from ..._operations import Operation, path
-from ..._retry import Request
+from ..._retry import TRANSIENT, Request
 from ...client import Client
 from ...errors import StaleLeaseError
-from .._worker.clock import monotonic
-from .._worker.protocol import LEASE_ENDS_AT, Write
 from .broker_waits import BrokerWait
 from .execution import Execution
 

@@ -8,11 +8,12 @@ from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from ... import views
+from ..._dispatcher.protocol import WAITING_FOR
 from ...errors import Reject
 from .._failure import summarize
 from .._runner.execution import Execution, Suspension
 from .._runner.step_requests import confirm_lease, may_lack_lease, perform
-from .._status import WAITING_FOR, has_ended, read_jobs, read_progress
+from .._status import has_ended, read_jobs, read_progress
 from ..job import Job, JobFailedError, ResultUnavailableError
 from .base import Payload, Steps, now_ms
 from .cancels import saving_cancel, wait_for_cancel

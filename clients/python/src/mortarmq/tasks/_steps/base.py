@@ -11,10 +11,10 @@ from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
 
-from ..._consumer.handler import is_in_idempotent_call
+from ..._dispatcher.protocol import PROGRESS, WAITING_FOR
+from ..._handlers.checks import is_in_idempotent_call
 from ...errors import Reject
 from .._runner.execution import Suspension
-from .._status import PROGRESS, WAITING_FOR
 from ..job import Job
 from .branches import Origin
 from .captures import Captures

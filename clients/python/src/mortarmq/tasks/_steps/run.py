@@ -9,8 +9,8 @@ from contextlib import AsyncExitStack, suppress
 from types import FunctionType
 from typing import Any
 
-from ..._consumer.handler import find_mistake
 from ..._fork import ExitInChild
+from ..._handlers.checks import find_mistake
 from ...errors import Reject
 from .._codec import Converter
 from .._runner.chain import running_job

@@ -7,6 +7,7 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any, NamedTuple, cast
 
+from ..._dispatcher.protocol import NO_STEP, PROGRESS, VALUE_BYTES_MAX, WAITING_FOR
 from ..._operations import Operation, path, start_children
 from ..._retry import Request, encode_json
 from ...client import Client
@@ -14,8 +15,7 @@ from ...errors import LeaseLostError, MortarMQError, Reject, StaleLeaseError
 from ...message import Outgoing, encode_batch
 from .._runner.execution import Execution
 from .._runner.step_requests import perform
-from .._status import NO_STEP, PROGRESS, WAITING_FOR, read_saved
-from .._worker.protocol import VALUE_BYTES_MAX
+from .._status import read_saved
 
 if TYPE_CHECKING:
     from ..task import Enqueuer

@@ -7,9 +7,8 @@ from dataclasses import dataclass, field
 from itertools import chain
 from typing import Any, Literal
 
-from .._status import NO_STEP
 from .logs import JobLog
-from .protocol import Command, Conclude, Conclusion, Settlement, TaskInfo, Write
+from .protocol import NO_STEP, Command, Conclude, Conclusion, Settlement, TaskInfo, Write
 
 STOP_TIMEOUT = 1.0
 """A job that has not stopped this long after it was told to is stuck."""

@@ -4,10 +4,9 @@ from collections.abc import Mapping
 from itertools import islice
 from typing import Any
 
-from ..._consumer.leases import BATCH_MAX
-from ..._retry import encode_json, is_temporary
+from .._retry import encode_json, is_temporary
 from .logs import is_fatal
-from .protocol import RELEASE, Settlement
+from .protocol import BATCH_MAX, RELEASE, Settlement
 from .state import Attempt, StopCause
 
 type Result = Mapping[str, Any]

@@ -9,21 +9,26 @@ import time
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any, cast
 
-from ..._consumer import TRANSIENT, worker_headers
-from ..._consumer.leases import BATCH_MAX
-from ..._retry import Request, error_of_item, is_temporary
-from ...client import Client
-from ...errors import InvalidRequestError, MortarMQError, StaleLeaseError
-from ...message import log
-from .._declaration import Declaration
+from .._retry import TRANSIENT, Request, error_of_item, is_temporary
+from ..client import Client
+from ..errors import InvalidRequestError, MortarMQError, StaleLeaseError
+from ..message import log
 from .clock import monotonic
 from .declarer import Declarer
 from .dispatcher import Dispatcher, Receive
 from .leases import Result
 from .logs import warn_of_tasks
 from .monitor import Gate, Monitor
-from .protocol import Write
-from .requests import Settled, describe_settled, renewal_item, settlement_item, work_request, write_request
+from .protocol import BATCH_MAX, Declaration, Write
+from .requests import (
+    Settled,
+    describe_settled,
+    renewal_item,
+    settlement_item,
+    work_request,
+    worker_headers,
+    write_request,
+)
 from .state import STOP_TIMEOUT, Attempt, list_ids
 
 _LINGER = 0.002

@@ -1,4 +1,4 @@
-"""The side of a task worker that talks to the broker. The other side is in `_runner`.
+"""The side of a worker that talks to the broker. It imports nothing from `tasks`.
 
 The dispatcher holds all leases and decides everything, but runs no user code. Its lanes make the requests. A runner
 runs the jobs that it is sent, and reports what they do. `TaskWorker` has one runner in its own process, and the worker

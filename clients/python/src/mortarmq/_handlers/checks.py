@@ -9,11 +9,11 @@ from collections.abc import Iterable
 from contextvars import ContextVar
 from types import AsyncGeneratorType, CoroutineType, FunctionType, GeneratorType, MethodType
 
+from .._consumer.leases import Lease
 from .._fork import ExitInChild
 from .._signatures import signature_of
 from ..errors import Postpone, Reject, Retry
 from ..message import Delivery, Outgoing, Publish
-from .leases import Lease
 
 _FUNCTIONS = (FunctionType, MethodType, functools.partial)
 _UNFINISHED = (CoroutineType, GeneratorType, AsyncGeneratorType, map, *_FUNCTIONS)

@@ -1,16 +1,18 @@
 """The requests of `POST /v1/work`, each of which settles, renews and receives the jobs of any tasks."""
 
+import os
+import socket
 import time
 from collections.abc import Sequence
 from typing import Any, NamedTuple
+from urllib.parse import quote
 
-from ..._durations import milliseconds
-from ..._retry import Request, Settling, encode_json
-from ...client import Client
-from ...message import Delivery, decode_delivery
-from .._definition import GROUP
+from .._durations import milliseconds
+from .._retry import Request, Settling, encode_json
+from ..client import Client
+from ..message import Delivery, decode_delivery
 from .dispatcher import Receive
-from .protocol import Action, Write
+from .protocol import GROUP, Action, Write
 from .state import Attempt
 
 
@@ -21,6 +23,11 @@ class Settled(NamedTuple):
     """Each action, with its message."""
     started_ns: int
     ended_ns: int
+
+
+def worker_headers() -> dict[str, str]:
+    """The broker shows this name to the operator."""
+    return {"X-Narad-Client": f"mortarmq-python {quote(os.fsencode(socket.gethostname()))[:96]}:{os.getpid()}"}
 
 
 def work_request(items: Sequence[str], receive: Receive | None) -> Request:

@@ -4,7 +4,7 @@ import logging
 from collections.abc import Mapping
 from typing import Any, NamedTuple
 
-from ...message import log
+from ..message import log
 from .protocol import DEAD_LETTERS, Settlement
 
 _NAMES_MAX = 5

@@ -8,16 +8,16 @@ from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from typing import Any, Literal
 
-from ..._consumer import TRANSIENT, worker_headers
-from ..._retry import Request, error_of_item, is_temporary
-from ...client import Client
-from ...errors import ForbiddenError, InvalidRequestError, MortarMQError
-from ...message import log
-from .._declaration import Declaration
+from .._retry import TRANSIENT, Request, error_of_item, is_temporary
+from ..client import Client
+from ..errors import ForbiddenError, InvalidRequestError, MortarMQError
+from ..message import log
 from .clock import monotonic
 from .dispatcher import Dispatcher
 from .logs import warn_of_tasks
 from .monitor import Monitor
+from .protocol import Declaration
+from .requests import worker_headers
 
 type _Phase = Literal["start", "run", "stop"]
 type _Item = Mapping[str, Any]

@@ -3,14 +3,26 @@
 A message names an attempt by a number, which the dispatcher never reuses.
 """
 
+import re
 from typing import Any, Literal, NamedTuple, Protocol
 
+GROUP = "default"
+"""The consumer group of every task."""
+BATCH_MAX = 100
+"""The broker's limit on the settlements or the jobs of one request."""
 DEAD_LETTERS = "$dlq."
 """Prefixes the name of a task to give the topic of its dead letters."""
 VALUE_BYTES_MAX = 65_536
 """The broker's limit on the JSON of a result or a saved value."""
 LEASE_ENDS_AT = "lease_ends_at"
 """A field that the dispatcher adds to a job for its runner: the time before which its lease cannot have ended."""
+PROGRESS = "progress"
+WAITING_FOR = "waiting_for"
+NO_STEP = re.compile(rf"{PROGRESS}|{WAITING_FOR}|(.*/)?\$[^/]*")
+"""The names of the values that steps save beside their own."""
+
+type Declaration = dict[str, Any]
+"""The body of `POST /v1/declarations`, without `worker` and `phase`."""
 
 type Write = tuple[str, dict[str, object], bytes]
 """The path, query and body of a POST that stores finished work under a lease: a save or a transaction."""

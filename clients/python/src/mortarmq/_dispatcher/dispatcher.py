@@ -20,13 +20,12 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field
 from typing import Any
 
-from ..._consumer.leases import BATCH_MAX
-from ..._durations import milliseconds
-from ...message import log
+from .._durations import milliseconds
+from ..message import log
 from . import protocol
 from .leases import Leases
 from .logs import is_fatal
-from .protocol import LEASE_ENDS_AT, RELEASE, Event, Settlement, TaskInfo, Write, restart_attempts
+from .protocol import BATCH_MAX, LEASE_ENDS_AT, RELEASE, Event, Settlement, TaskInfo, Write, restart_attempts
 from .state import BLOCKED_AFTER, STOP_TIMEOUT, Attempt, RunnerState, StopCause
 
 _START_TIMEOUT = 1.0
