@@ -24,6 +24,7 @@ class Broker:
         self._handles = itertools.count()
         self._ready = []
         self._faults = []
+        self._limit = {}
         clock.on_advance.append(self._expire)
 
     def apply(self, verb, words, options):
@@ -37,6 +38,8 @@ class Broker:
                 lease["canceled"] = True
             case "revoke":
                 del self.leases[lease["receipt_handle"]]
+            case "limit":
+                self._limit = {} if words[0] == "none" else {"limit": words[0]}
             case "refuse" | "proxy" | "drop" | "delay":
                 self._faults.append({"verb": verb, "kind": words[0]} | options)
             case "heal":
@@ -64,7 +67,9 @@ class Broker:
             response = Response(int(faults["proxy"]["status"]), "", b"", None)
         elif route == "work":
             results = [self._settle(item) for item in items]
-            response = respond(200, {"results": results, "messages": self._receive(receive), "errors": []})
+            messages = self._receive(receive)
+            limit_field = self._limit if messages else {}
+            response = respond(200, {"results": results, "messages": messages, "errors": []} | limit_field)
         else:
             result = self._settle(body)
             response = respond(200, {}) if result["status"] == 204 else respond(result["status"], result)

@@ -1,5 +1,6 @@
 """Puts a real worker on the fake clock, between the fake broker and fake runners."""
 
+import functools
 import logging
 import select
 import signal
@@ -170,6 +171,8 @@ class World:
 
         self._patch(_local, "Runner", create_runner)
         self._patch(worker, "declaration_of", lambda *_: self._declaration)
+        prefetching = functools.partial(worker.LocalDispatcher, prefetch=int(self._settings["prefetch"]))
+        self._patch(worker, "LocalDispatcher", prefetching)
         app = App(self._connect())
         app.task(name="plain")(lambda: None)
         program = TaskWorker(app, concurrency=int(self._settings["slots"]), grace=self._settings["grace"])

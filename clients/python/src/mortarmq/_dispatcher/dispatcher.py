@@ -7,7 +7,8 @@
 - No outage expires a lease, so a job in a step has lost its lease only when the broker says so.
 - A job is settled only after the broker has taken or refused its finished work.
 - Its lease is renewed until the broker has confirmed its settlement.
-- A free slot goes first to a job whose wait is over, then to a suspect, and only then to a new job.
+- A free slot goes first to a job whose wait is over, then to the oldest prefetched one, then to a suspect, and only
+  then to a new job.
 - A task that has `on_dead` is asked for jobs only when the broker has responded to its declaration.
 - Once a job has paused its task, no job of that task goes to a runner unless the broker leased it after the pause.
 """
@@ -58,7 +59,8 @@ class Receive:
 class Dispatcher(ABC):
     """Its caller holds a lock, and passes the time. A subclass decides what only a process of its own can solve."""
 
-    def __init__(self, slots: int, grace: float) -> None:
+    def __init__(self, slots: int, grace: float, prefetch: int = 0) -> None:
+        """With `prefetch`, that many further jobs may wait for a slot."""
         self.leases = Leases()
         self.runners: list[RunnerState] = []
         self.tasks: dict[str, TaskInfo] = {}
@@ -92,6 +94,11 @@ class Dispatcher(ABC):
         self._suspect_ids: dict[str, None] = {}
         self._suspects: deque[Attempt] = deque()
         """Those that wait to run alone."""
+        self._prefetch = prefetch
+        self._prefetched: deque[Attempt] = deque()
+        self._may_prefetch = False
+        """Whether `prefetch` is set, and the last response with jobs has named no limit."""
+        self._limit: str | None = None
 
     @property
     def slots(self) -> int:
@@ -125,6 +132,16 @@ class Dispatcher(ABC):
         receive = Receive(topics, count, dict(self._running), milliseconds("wait", poll_wait or 0), now)
         self._receives.add(receive)
         return receive
+
+    def record_limit(self, topic: str, limit: str | None) -> None:
+        """Precedes the `accept` of a response with jobs.
+
+        Under a limit, prefetched jobs would start in a burst, keep leases from idle workers, or overtake urgent jobs.
+        """
+        if self._prefetch and limit and not self._limit:
+            log.warning("%s: prefetch is off, because it would defeat %s", topic, limit)
+        self._limit = limit
+        self._may_prefetch = self._prefetch > 0 and not limit
 
     def accept(self, receive: Receive, messages: Sequence[dict[str, Any]], now: float) -> None:
         """Ends a receive, also one that has failed."""
@@ -266,6 +283,9 @@ class Dispatcher(ABC):
         return _WAITING_MAX
 
     def _wanted(self) -> int:
+        if self._may_prefetch and not self.is_stopping:
+            # The responses to two receives could arrive out of order.
+            return 0 if self._receives else min(self._free_slots + self._prefetch - len(self._prefetched), BATCH_MAX)
         if self.is_stopping or self._free_slots <= self._requested:
             return 0
         # Announcements have no slot, so slow ones would otherwise pile up without a limit.
@@ -279,7 +299,7 @@ class Dispatcher(ABC):
             excluded.update(self._tasks_behind_broker())
         if len(self.leases.retries) > BATCH_MAX:
             excluded.update(self.leases.failing_tasks)
-        if all(runner.is_loop_blocked for runner in self.runners if runner.capacity()):
+        if all(runner.is_loop_blocked for runner in self.runners if self._may_prefetch or runner.capacity()):
             excluded |= {task.name for task in self.tasks.values() if task.is_async}
         return [name for name in self.tasks if name not in excluded] if excluded else list(self.tasks)
 
@@ -301,19 +321,29 @@ class Dispatcher(ABC):
         return attempt
 
     def _distribute(self, attempts: list[Attempt], now: float) -> None:
-        """Gives each job to the runner with the most capacity. There may be less of it than at their receive."""
+        """Starts, prefetches or releases each job. There may be less capacity than at their receive."""
         batches: dict[RunnerState, list[Attempt]] = {}
         for attempt in attempts:
-            able = [it for it in self.runners if not (attempt.task.is_async and it.is_loop_blocked)]
-            runner = max(able, key=RunnerState.capacity, default=None)
-            if runner and runner.capacity() and self._free_slots > 0:
+            if not self._prefetched and (runner := self._runner_for(attempt)):
                 self._assign(attempt, runner)
                 batches.setdefault(runner, []).append(attempt)
+            elif self._may_prefetch:
+                self._prefetched.append(attempt)
             else:
                 self._finish(attempt, RELEASE)
 
         for runner, batch in batches.items():
             self._send(runner, batch, now)
+
+    def _runner_for(self, attempt: Attempt) -> RunnerState | None:
+        """The runner with the most capacity, if any can start the job now."""
+        best = None
+        most = 0
+        for runner in self.runners if self._free_slots > 0 else ():
+            if (capacity := runner.capacity()) > most and not (attempt.task.is_async and runner.is_loop_blocked):
+                best = runner
+                most = capacity
+        return best
 
     def _assign(self, attempt: Attempt, runner: RunnerState) -> None:
         attempt.runner = runner
@@ -351,7 +381,16 @@ class Dispatcher(ABC):
                 self._end_wait(attempt)
                 self._take_slot(attempt)
                 runner.command(protocol.Resume(attempt.number))
-        if self._suspects:
+
+        while self._prefetched and (runner := self._runner_for(self._prefetched[0])):
+            attempt = self._prefetched[0]
+            if now >= attempt.lease_ends_at:
+                self._finish(attempt, RELEASE)
+            else:
+                self._assign(self._prefetched.popleft(), runner)
+                self._send(runner, [attempt], now)
+
+        if self._suspects and not self._prefetched:
             self._start_suspects(now)
 
     def _record_wait(self, attempt: Attempt) -> None:
@@ -414,8 +453,9 @@ class Dispatcher(ABC):
     def _finish(self, attempt: Attempt, settlement: Settlement) -> None:
         """Settles a job whose code does not run."""
         if attempt.runner is None:
-            if attempt in self._suspects:
-                self._suspects.remove(attempt)
+            for queue in (self._suspects, self._prefetched):
+                if attempt in queue:
+                    queue.remove(attempt)
         else:
             del attempt.runner.attempts[attempt.number]
             if attempt.has_slot:

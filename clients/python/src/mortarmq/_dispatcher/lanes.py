@@ -340,7 +340,8 @@ class Lanes:
         return cast(Mapping[str, Any], response)
 
     def _accept(self, receive: Receive, response: Mapping[str, Any]) -> None:
-        messages = response.get("messages", ())
+        if messages := response.get("messages", ()):
+            self._dispatcher.record_limit(messages[0]["topic"], response.get("limit"))
         self._dispatcher.accept(receive, messages, monotonic())
         # An operator may have shortened the declared lease.
         self._fit_poll_wait(messages[:1])

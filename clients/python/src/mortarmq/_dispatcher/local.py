@@ -16,8 +16,8 @@ class LocalDispatcher(Dispatcher):
     Jobs that are stuck or wait for a result do not hold it up, because they may never end before it.
     """
 
-    def __init__(self, slots: int, grace: float) -> None:
-        super().__init__(slots, grace)
+    def __init__(self, slots: int, grace: float, prefetch: int = 0) -> None:
+        super().__init__(slots, grace, prefetch)
         self.runner = RunnerState(slots)
         self.runners.append(self.runner)
         self._isolated: list[Attempt] = []
