@@ -14,7 +14,7 @@ import pytest
 from harness import until
 from mortarmq import AsyncClient, Client, InvalidRequestError, OutcomeUnknownError, _combine
 from test_transaction import BAD_GATEWAY, texts
-from test_worker import counters
+from test_worker import counters, kind_of
 
 
 @pytest.fixture
@@ -142,11 +142,15 @@ def test_a_busy_worker_needs_one_request_and_one_sync_per_job(broker, client, co
 
     client.publish_batch(topic, range(50))
     routes, seen, before = [], [], syncs()
-    relay.intercept = lambda route, forward: routes.append(route) or forward()
 
+    def intercept(route, forward):
+        routes.append(kind_of(route, response := forward()))
+        return response
+
+    relay.intercept = intercept
     drain(topic, lambda message: seen.append(message.json()), client=connect(relay.url))
     assert seen == list(range(50))
-    assert routes[:51] == ["consume", *["ack"] * 50]
+    assert routes[:51] == ["poll", *["ack"] * 50]
     # A loop that happens to be awake can take a settlement before its receive is there.
     assert 50 < syncs() - before < 70
 
@@ -158,11 +162,12 @@ def test_a_worker_polls_if_its_acks_receive_nothing(client, connect, relay, topi
 
     def intercept(route, forward):
         response = forward()
-        if route != "ack" or not (messages := response.json().get("messages")):
+        if kind_of(route, response) != "ack" or not (messages := response.json().get("messages")):
             return response
 
         handles = {"receipt_handles": [message["receipt_handle"] for message in messages]}
-        httpx.post(response.url.copy_with(query=b"settle=release"), json=handles, trust_env=False).raise_for_status()
+        release = response.url.copy_with(path=f"/v1/topics/{topic}/ack", query=b"settle=release")
+        httpx.post(release, json=handles, trust_env=False).raise_for_status()
         return httpx.Response(200, content=json.dumps({"results": response.json()["results"]}))
 
     relay.intercept = intercept
@@ -175,10 +180,10 @@ def test_a_stopping_worker_releases_what_its_last_ack_received(client, connect, 
     runs = []
 
     def intercept(route, forward):
-        if route == "ack":
+        if kind_of(route, response := forward()) == "ack":
             until(lambda: runs)[0].stop()
             time.sleep(0.2)
-        return forward()
+        return response
 
     relay.intercept = intercept
     runs.append(start(topic, lambda _: None, client=connect(relay.url)))

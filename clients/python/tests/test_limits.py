@@ -72,14 +72,13 @@ def test_urgent_job_passes_its_key(client, topic, hold):
     until(lambda: len(started) == 2)
 
 
-def test_running_worker_follows_a_limit(client, topic, hold, caplog, monkeypatch):
-    monkeypatch.setattr("mortarmq._consumer._LIMITS_INTERVAL", 0.5)
+def test_running_worker_follows_a_limit(client, topic, hold, caplog):
     client.publish(topic, 1)
     started = hold(topic, concurrency=2, prefetch=50)
     until(lambda: started)
 
     client.update_group(topic, max_leases=9)
-    until(lambda: "prefetch is off" in caplog.text)
     client.publish_batch(topic, range(20))
-    until(lambda: len(started) == 2)
-    assert client.get_group(topic)["in_flight"] == 2
+    until(lambda: "prefetch is off" in caplog.text and len(started) == 2)
+    # The response that names the limit was asked for with prefetch, and its surplus is released.
+    until(lambda: client.get_group(topic)["in_flight"] == 2)

@@ -72,7 +72,26 @@ def test_blocked_loop_fails_no_request(broker, topic, turns):
     assert len(asyncio.run(publish())) == 1
 
 
-def test_hung_handler_frees_its_slot(client, topic, start, unblocked):
+@pytest.mark.parametrize("concurrency", [1, 2])
+def test_hung_handler_keeps_its_slot_and_its_lease(client, topic, start, unblocked, caplog, concurrency):
+    client.publish_batch(topic, [Outgoing(text, key="k") for text in ("hangs", "next")])
+    calls = []
+
+    async def handle(message):
+        calls.append((message.text, message.cause))
+        await ignore_stop_until(unblocked.is_set)
+
+    start(topic, handle, handler_timeout=0.5, lease=2, concurrency=concurrency, prefetch=10)
+    until(lambda: "has not stopped" in caplog.text)
+    time.sleep(2)
+    assert calls == [("hangs", "first")]
+
+    unblocked.set()
+    until(lambda: client.get_group(topic)["delivered"] == 2)
+    assert calls == [("hangs", "first"), ("hangs", "nacked"), ("next", "first")]
+
+
+def test_late_return_adds_no_slot(client, topic, start, unblocked, caplog):
     client.update_group(topic, max_attempts=1)
     client.publish_batch(topic, [Outgoing(text, key="k") for text in ("hangs", "next")])
     running = set()
@@ -88,29 +107,29 @@ def test_hung_handler_frees_its_slot(client, topic, start, unblocked):
         running.remove(message.sequence)
 
     start(topic, handle, handler_timeout=1, prefetch=10)
+    until(lambda: "has not stopped" in caplog.text)
+    unblocked.set()
     until(lambda: overlaps)
     assert [it.reason for it in client.list_dead_letters(topic)] == ["nacked"]
 
-    unblocked.set()
     client.publish_batch(topic, range(10))
     until(lambda: client.get_group(topic)["depth"] == 0)
-    assert overlaps == [1] * 11, "the late return must not add a slot"
+    assert overlaps == [1] * 11
     assert client.get_group(topic)["delivered"] == 11
 
 
-def test_hung_handlers_are_bounded(client, topic, drain, unblocked, monkeypatch):
-    monkeypatch.setattr("mortarmq._consumer._ABANDONED_MAX", 0)
+def test_hung_handlers_in_every_slot_fail_the_run(client, topic, drain, unblocked):
     client.publish(topic, 1)
 
     async def handle(message):
         await ignore_stop_until(unblocked.is_set)
 
-    with pytest.raises(RuntimeError, match="have not stopped after their timeout"):
-        drain(topic, handle, handler_timeout=0.01)
+    with pytest.raises(RuntimeError, match=r"every slot is held .* restart the process$"):
+        drain(topic, handle, handler_timeout=0.01, grace=0.1)
 
 
 def test_slow_handler_is_reported(client, topic, drain, caplog, monkeypatch):
-    monkeypatch.setattr("mortarmq._consumer._SLOW_LEASES", 0)
+    monkeypatch.setattr("mortarmq._dispatcher.dispatcher._SLOW_LEASES", 0)
     client.publish(topic, 1)
 
     async def handle(message):

@@ -10,7 +10,7 @@ import pytest
 from harness import until
 from harness.proxy import proxy_to
 from mortarmq import Delivery, NotFoundError, Outgoing, Publish, StaleLeaseError, sqlite
-from test_worker import TRACE, counters
+from test_worker import TRACE, counters, kind_of
 
 BUSY = httpx.Response(503, json={"error": "busy", "code": "BACKPRESSURE", "outcome": "refused"})
 BAD_GATEWAY = httpx.Response(502)
@@ -94,9 +94,9 @@ def test_p8_a_transaction_does_not_overtake_an_earlier_ack(client, connect, rela
     routes = []
 
     def intercept(route, forward):
-        time.sleep(0.3 if route == "ack" else 0)
-        routes.append(route)
-        return forward()
+        time.sleep(0.3 if route == "work" else 0)
+        routes.append(kind_of(route, response := forward()))
+        return response
 
     relay.intercept = intercept
     drain(topic, lambda it: it.text == "b" and Publish(target, [1]), client=connect(relay.url), prefetch=10)

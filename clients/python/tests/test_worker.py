@@ -27,6 +27,13 @@ async def wait_for(condition):
         await asyncio.sleep(0.01)
 
 
+def kind_of(route, response):
+    """Polls and settlements share a route, so a relay tells them apart by the broker's response."""
+    if route != "work":
+        return route
+    return "ack" if response.json()["results"] else "poll"
+
+
 def counters(client, topic):
     group = client.get_group(topic)
     return {name: group[name] for name in ("delivered", "dlq", "depth", "in_flight") if group[name]}
@@ -122,7 +129,7 @@ def test_blocked_loop_keeps_leases(client, topic, drain, waits_first):
 
 @pytest.mark.parametrize("style", ["asyncio"])
 def test_hung_loop_loses_leases(client, broker, topic, drain, monkeypatch):
-    monkeypatch.setattr("mortarmq._consumer._BLOCKED_LEASES_MAX", 1)
+    monkeypatch.setattr("mortarmq._dispatcher.local.BLOCKED_LEASES_MAX", 1)
     client.publish(topic, 1)
     causes = []
 
@@ -230,7 +237,7 @@ def test_concurrency_is_reached_and_not_exceeded_although_one_key_comes_first(cl
 
     run = start(topic, handle, concurrency=3, until_empty=True)
     until(lambda: len(started) >= 3)
-    assert counters(client, topic) == {"depth": 20, "in_flight": 5}
+    assert counters(client, topic) == {"depth": 20, "in_flight": 3}
     assert sorted(started) == ["hot", "other", "other"]
     proceed.append(True)
     run.result()
@@ -465,6 +472,47 @@ def test_canceling_an_async_worker_stops_it_gracefully(broker, topic):
     assert asyncio.run(main()) == (True, 1)
     with Client(broker.url) as client:
         assert counters(client, topic) == {"delivered": 1, "depth": 2}
+
+
+def test_p4_a_second_cancellation_acks_nothing(broker, topic):
+    async def main():
+        async def handle(_):
+            with suppress(asyncio.CancelledError):
+                while True:
+                    run.cancel()
+                    await asyncio.sleep(0.1)
+
+        async with AsyncClient(broker.url) as client:
+            await client.publish(topic, 1)
+            run = asyncio.create_task(AsyncWorker(client, topic, handle).run())
+            await asyncio.wait([run])
+
+    asyncio.run(main())
+    with Client(broker.url) as client:
+        until(lambda: counters(client, topic) == {"depth": 1})
+
+
+def test_a_worker_reads_dead_letters_in_its_own_group(client, topic, drain):
+    def reject(_):
+        raise Reject("hopeless")
+
+    client.publish(topic, "bad")
+    drain(topic, reject)
+    seen = []
+    drain(f"$dlq.{topic}", seen.append, group="audit")
+    assert [(it.text, it.group) for it in seen] == [("bad", "audit")]
+
+
+def test_a_missing_topic_fails_the_run(drain):
+    with pytest.raises(NotFoundError):
+        drain("missing", print)
+
+
+def test_prefetched_messages_start_in_order(client, topic, drain):
+    client.publish_batch(topic, range(1000))
+    seen = []
+    drain(topic, lambda message: seen.append(message.json()), prefetch=300)
+    assert seen == list(range(1000))
 
 
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT])

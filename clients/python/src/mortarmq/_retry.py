@@ -60,7 +60,7 @@ class Request:
     """Ends the retries early."""
     size_max: float = math.inf
     """A body of more bytes is refused without being sent."""
-    span: Sending | Settling | None = None
+    span: Sending | None = None
     """Describes the request for tracing."""
     delay: float = 0
     """How long to sleep before the first attempt."""
@@ -199,7 +199,7 @@ class Attempts:
     def _error_of(self, response: Response) -> errors.MortarMQError:
         error = _error_of_response(self._url, response, self.body or {})
         # A proxy refuses a request that is too large every time.
-        may_be_too_large = self._request.may_be_too_large or isinstance(self._request.span, Sending)
+        may_be_too_large = self._request.may_be_too_large or self._request.span is not None
         is_too_large = may_be_too_large and response.status in _TOO_LARGE
         if error.code is None and self._request.outlasts_proxy and self._nodes.has_connected and not is_too_large:
             self._nodes.outage.record_failure(self._url, error.args[0])

@@ -1,7 +1,7 @@
 """Spans by OpenTelemetry's messaging conventions. Install the extra `otel`."""
 
 from collections.abc import Iterable, Iterator, Mapping
-from contextlib import AbstractContextManager, contextmanager
+from contextlib import contextmanager
 from dataclasses import dataclass, replace
 from typing import Any
 from urllib.parse import urlsplit
@@ -10,7 +10,7 @@ from opentelemetry import context, propagate, trace
 from opentelemetry.trace import Link, Span, SpanKind, StatusCode, TracerProvider
 
 from ._database import outbox
-from ._retry import Request, Sending, Settling
+from ._retry import Request, Settling
 from .errors import MortarMQError, Postpone
 from .message import Delivery, handled
 
@@ -50,18 +50,13 @@ class OpenTelemetry:
         finally:
             context.detach(token)
 
-    def _request(self, request: Request, url: str) -> AbstractContextManager[_Traced]:
+    @contextmanager
+    def _request(self, request: Request, url: str) -> Iterator[_Traced]:
         """One span covers all retries. Send the returned request, and store its response."""
         assert request.span is not None
-        if isinstance(request.span, Sending):
-            return self._send(request, request.span.topic, url)
-        return self._settle(request, request.span, url)
-
-    @contextmanager
-    def _send(self, request: Request, topic: str, url: str) -> Iterator[_Traced]:
         is_single = "message" in request.body
         messages = [request.body["message"]] if is_single else request.body["messages"]
-        attributes = _common("send", "send", topic, url) | _batch(len(messages))
+        attributes = _common("send", "send", request.span.topic, url) | _batch(len(messages))
         own_contexts = [message["headers"] for message in messages if _has_own_context(message)]
         kind = SpanKind.CLIENT if len(own_contexts) == len(messages) else SpanKind.PRODUCER
 
@@ -75,11 +70,6 @@ class OpenTelemetry:
 
             if len(stored := traced.response.get("messages", ())) == 1:
                 span.set_attributes(_identity(stored[0].get("id"), stored[0]["partition"], stored[0]["offset"] + 1))
-
-    @contextmanager
-    def _settle(self, request: Request, settling: Settling, url: str) -> Iterator[_Traced]:
-        with self._span(SpanKind.CLIENT, _settling(settling, url), (it.headers for it in settling.messages)):
-            yield _Traced(request)
 
     def _record_settlement(self, settling: Settling, url: str, started_ns: int, ended_ns: int) -> None:
         """For a request that has ended, possibly in another process."""

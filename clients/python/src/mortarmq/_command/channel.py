@@ -28,7 +28,7 @@ class Orders(TypedDict):
 class Settings(TypedDict):
     """All that the supervisor learns of the app."""
 
-    tasks: list[tuple[str, float | None, bool, bool]]
+    tasks: list[tuple[str, float | None, bool, bool, str | None]]
     declaration: dict[str, Any]
     urls: list[str]
     headers: dict[str, str]

@@ -228,6 +228,7 @@ class Supervisor:
 
     def _start_lanes(self, lanes: Lanes) -> None:
         try:
+            assert lanes.declarer is not None
             lanes.declarer.start()
             with self._monitor:
                 self._has_declared = True
@@ -236,7 +237,7 @@ class Supervisor:
                     self._log_start(pid)
             lanes.start()
         except BaseException as error:
-            lanes.fail(error)
+            lanes.stop(error)
 
     def _log_start(self, pid: int) -> None:
         assert self._settings is not None

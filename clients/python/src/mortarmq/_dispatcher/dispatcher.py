@@ -212,18 +212,18 @@ class Dispatcher(ABC):
 
         timeout = attempt.task.timeout if cause == "timeout" else None
         attempt.log.warning(f"exceeded its timeout of {timeout:g} s" if timeout else _STOP_TEXTS[cause])
-        runner = attempt.runner
-        if runner is None or runner.send is None:
+        if self._is_unsent(attempt):
             self._finish(attempt, RELEASE)
             return
 
+        assert attempt.runner is not None
         attempt.stop_cause = cause
         attempt.stop_by = now + STOP_TIMEOUT
         if not attempt.has_slot:
             # Its code runs again while it stops, even if no slot is free.
             self._end_wait(attempt)
             self._take_slot(attempt)
-        runner.command(protocol.Interrupt(attempt.number, timeout))
+        attempt.runner.command(protocol.Interrupt(attempt.number, timeout))
 
     def stop(self, now: float, failure: BaseException | None = None) -> None:
         """Takes no more jobs, and begins the grace period."""
@@ -447,8 +447,12 @@ class Dispatcher(ABC):
 
     def _release_unsent(self, attempts: Iterable[Attempt]) -> None:
         for attempt in list(attempts):
-            if attempt.settlement is None and (attempt.runner is None or attempt.runner.send is None):
+            if attempt.settlement is None and self._is_unsent(attempt):
                 self._finish(attempt, RELEASE)
+
+    def _is_unsent(self, attempt: Attempt) -> bool:
+        """Whether the job can be released without its runner, and then never starts."""
+        return attempt.runner is None or attempt.runner.send is None
 
     def _finish(self, attempt: Attempt, settlement: Settlement) -> None:
         """Settles a job whose code does not run."""
@@ -514,7 +518,8 @@ class Dispatcher(ABC):
                 self.stop_job(attempt, "timeout", now)
         elif duration >= _SLOW_LEASES * attempt.lease and not attempt.is_reported_slow:
             attempt.is_reported_slow = True
-            attempt.log.warning("has run for %.0f s; set `timeout` to limit that", duration)
+            option = "handler_timeout" if attempt.task.group else "timeout"
+            attempt.log.warning("has run for %.0f s; set `%s` to limit that", duration, option)
 
 
 def _was_overdue_before_block(attempt: Attempt, runner: RunnerState) -> bool:

@@ -21,7 +21,9 @@ from .logs import warn_of_tasks
 from .monitor import Gate, Monitor
 from .protocol import BATCH_MAX, Declaration, Write
 from .requests import (
+    TASKS,
     Settled,
+    Subscription,
     describe_settled,
     renewal_item,
     settlement_item,
@@ -39,7 +41,7 @@ _POLL_WAIT_PER_TASK = 0.01
 """A poll costs the broker more with more tasks, but a stopping worker waits for its last one."""
 _POLL_WAIT_MIN = 1.0
 _POLL_WAIT_MAX = 5.0
-_POLL_SHARE_OF_LEASE = 1 / 3
+POLL_SHARE_OF_LEASE = 1 / 3
 """A lease counts from the start of its poll, so a longer wait would leave too little time to renew it."""
 _EMPTY_POLL_INTERVAL = 0.05
 """Keeps a worker from spinning if the broker does not let its polls wait."""
@@ -55,12 +57,13 @@ class Lanes:
         client: Client,
         dispatcher: Dispatcher,
         monitor: Monitor,
-        declaration: Declaration,
+        declaration: Declaration | None,
         gate: Gate | None = None,
+        subscription: Subscription = TASKS,
     ) -> None:
         """The settle lane waits at `gate`."""
-        self.declarer = Declarer(client, declaration, dispatcher, monitor)
-        """Start it before the lanes."""
+        self.declarer = Declarer(client, declaration, dispatcher, monitor) if declaration else None
+        """Start it before the lanes. Without one, a missing topic stops the worker."""
         self.on_settled: Callable[[Settled], None] | None = None
         """Records spans."""
         self._client = client
@@ -68,10 +71,12 @@ class Lanes:
         self._leases = dispatcher.leases
         self._monitor = monitor
         self._gate = gate
+        self._subscription = subscription
         self._headers = worker_headers()
         self._poll_wait = min(max(len(dispatcher.tasks) * _POLL_WAIT_PER_TASK, _POLL_WAIT_MIN), _POLL_WAIT_MAX)
-        self._fit_poll_wait([task["settings"] for task in declaration["tasks"]])
-        self._pause = min(client._nodes.timeout / 20, 1)
+        self._fit_poll_wait([task["settings"] for task in declaration["tasks"]] if declaration else [])
+        self.pause = min(client._nodes.timeout / 20, 1)
+        """The time between a failed request and its repeat."""
         self._closed = threading.Event()
         self._has_connected = False
         self._is_failing = False
@@ -95,10 +100,10 @@ class Lanes:
     def is_reachable(self) -> bool:
         return self._has_connected and not self._is_failing and not self._client._nodes.outage.is_down
 
-    def fail(self, error: BaseException) -> None:
+    def stop(self, failure: BaseException | None = None) -> None:
         """Stops the worker."""
         with self._monitor:
-            self._dispatcher.stop(monotonic(), error)
+            self._dispatcher.stop(monotonic(), failure)
 
     def is_done(self, *, are_jobs_done: bool) -> bool:
         """Whether a stopping worker may end. Call it inside the monitor.
@@ -126,7 +131,8 @@ class Lanes:
                     "these jobs are not settled, and return when their leases end: %s",
                     list_ids(list(self._leases.held)),
                 )
-        self.declarer.wait_for_stop()
+        if self.declarer:
+            self.declarer.wait_for_stop()
 
     def receive(self, wait: float = 0) -> bool:
         """Asks for jobs once, and returns whether any came."""
@@ -136,8 +142,10 @@ class Lanes:
                 return False
             self._poll_ends_at = sent_at + wait + STOP_TIMEOUT
 
-        request = work_request([], receive)
+        request = work_request([], receive, self._subscription)
         request.is_abandoned = lambda: self._dispatcher.is_stopping
+        # After an outage, a lease that counted from the first attempt would seem to be over.
+        request.on_attempt = lambda: setattr(receive, "began_at", monotonic())
         response: Mapping[str, Any] = {}
         try:
             response = self._send(request)
@@ -147,7 +155,7 @@ class Lanes:
                 self._accept(receive, response)
 
         if len(response["errors"]) >= len(receive.topics):
-            self._closed.wait(self._pause)
+            self._closed.wait(self.pause)
         elif wait and not response["messages"]:
             self._closed.wait(sent_at + _EMPTY_POLL_INTERVAL - monotonic())
         return bool(response["messages"])
@@ -161,7 +169,7 @@ class Lanes:
             lane()
             self._running.remove(lane)
         except BaseException as error:
-            self.fail(error)
+            self.stop(error)
 
     def _poll(self) -> None:
         dispatcher = self._dispatcher
@@ -179,7 +187,7 @@ class Lanes:
             except TRANSIENT as error:
                 if not dispatcher.is_stopping and not self._client._nodes.outage.is_down:
                     log.warning("cannot receive jobs, and will keep trying: %s", error.args[0])
-                self._closed.wait(self._pause)
+                self._closed.wait(self.pause)
 
     def _settle(self) -> None:
         dispatcher = self._dispatcher
@@ -242,7 +250,7 @@ class Lanes:
                     with self._monitor:
                         self._leases.record_write(attempt, is_stored=is_stored)
         if failing:
-            self._closed.wait(self._pause)
+            self._closed.wait(self.pause)
 
     def _store_write(self, attempt: Attempt, write: Write) -> bool | None:
         """Returns `None` if it must be repeated."""
@@ -274,8 +282,9 @@ class Lanes:
 
         response = self._send_settlements(batch, receive)
         with self._monitor:
+            now = monotonic()
             for attempt, result in zip(batch, response["results"], strict=True):
-                self._leases.record_settlement(attempt, result, monotonic())
+                self._leases.record_settlement(attempt, result, now)
             if receive:
                 self._accept(receive, response)
                 # The next polls begin beside the settlements instead of after them, because the broker leases a job
@@ -284,7 +293,7 @@ class Lanes:
                     self._early_polls = _EARLY_POLLS
 
     def _send_settlements(self, batch: list[Attempt], receive: Receive | None) -> Mapping[str, Any]:
-        request = work_request([settlement_item(attempt) for attempt in batch], receive)
+        request = work_request([settlement_item(attempt) for attempt in batch], receive, self._subscription)
         request.may_be_too_large = True
         started_ns = time.time_ns()
         try:
@@ -306,7 +315,7 @@ class Lanes:
             self._renew_batch(due[first : first + BATCH_MAX])
 
     def _renew_batch(self, batch: Sequence[Attempt]) -> None:
-        request = work_request([renewal_item(attempt) for attempt in batch], None)
+        request = work_request([renewal_item(attempt) for attempt in batch], None, self._subscription)
         request.timeout = min(self._client._nodes.timeout, *(attempt.lease for attempt in batch))
         sent_at = monotonic()
         try:
@@ -324,7 +333,7 @@ class Lanes:
         if isinstance(error, TRANSIENT):
             return {"status": 503, "error": error.args[0]}
         if not isinstance(error, InvalidRequestError):
-            self.fail(error)
+            self.stop(error)
         return {"status": error.status or 400, "error": error.args[0]}
 
     def _send(self, request: Request) -> Mapping[str, Any]:
@@ -354,8 +363,8 @@ class Lanes:
         warn_of_tasks("cannot receive jobs, and will keep trying", temporary)
 
         for item in errors:
-            if item["status"] == 404:
-                self._handle_missing_topic(item["topic"])
+            if item["status"] == 404 and self.declarer:
+                self._handle_missing_topic(item["topic"], self.declarer)
             elif not is_temporary(item["status"]):
                 self._dispatcher.stop(monotonic(), error_of_item(item))
         self._topic_errors = {item["topic"]: item["status"] for item in errors}
@@ -363,9 +372,9 @@ class Lanes:
     def _fit_poll_wait(self, sources: Sequence[Mapping[str, Any]]) -> None:
         """Takes settings or messages."""
         for lease_ms in filter(None, (source.get("lease_ms") for source in sources)):
-            self._poll_wait = min(self._poll_wait, max(lease_ms / 1000, 1) * _POLL_SHARE_OF_LEASE)
+            self._poll_wait = min(self._poll_wait, max(lease_ms / 1000, 1) * POLL_SHARE_OF_LEASE)
 
-    def _handle_missing_topic(self, topic: str) -> None:
+    def _handle_missing_topic(self, topic: str, declarer: Declarer) -> None:
         # The group that reads dead letters exists only while the broker has the declaration.
         if self._dispatcher.tasks[topic].is_on_dead:
             return
@@ -373,4 +382,4 @@ class Lanes:
         if self._topic_errors.get(topic) != 404:
             log.warning("%s: the topic was deleted with its jobs, and is created again", topic)
         self._dispatcher.prepare(topic)
-        self.declarer.repeat_soon(topic)
+        declarer.repeat_soon(topic)

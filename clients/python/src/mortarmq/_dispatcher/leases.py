@@ -6,7 +6,7 @@ from typing import Any
 
 from .._retry import encode_json, is_temporary
 from .logs import is_fatal
-from .protocol import BATCH_MAX, RELEASE, Settlement
+from .protocol import ACK, BATCH_MAX, RELEASE, Settlement
 from .state import Attempt, StopCause
 
 type Result = Mapping[str, Any]
@@ -91,6 +91,10 @@ class Leases:
         ]
 
     def record_settlement(self, attempt: Attempt, result: Result, now: float) -> None:
+        # Nearly every settlement is a stored ack, of which nothing else needs to hear.
+        if attempt.settlement is ACK and result["status"] == 204 and not (self.failing_tasks or attempt.task.announces):
+            del self.held[attempt]
+            return
         if self._has_failed_temporarily(attempt, result):
             attempt.may_be_settled = True
             self._enqueue(attempt)

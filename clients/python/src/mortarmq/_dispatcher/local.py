@@ -16,6 +16,9 @@ class LocalDispatcher(Dispatcher):
     Jobs that are stuck or wait for a result do not hold it up, because they may never end before it.
     """
 
+    _stuck_hint = "; only `python -m mortarmq worker` can end such a job"
+    _exhausted_hint = ", or use `python -m mortarmq worker`"
+
     def __init__(self, slots: int, grace: float, prefetch: int = 0) -> None:
         super().__init__(slots, grace, prefetch)
         self.runner = RunnerState(slots)
@@ -36,14 +39,15 @@ class LocalDispatcher(Dispatcher):
         self._exhausted_at = min(self._exhausted_at, now) if len(stuck) >= self._slots else math.inf
         if now >= self._exhausted_at + self.grace and not self.is_stopping:
             problem = f"every slot is held by a job that has not stopped: {list_ids(stuck)}"
-            self.stop(now, RuntimeError(f"{problem}; restart the process, or use `python -m mortarmq worker`"))
+            self.stop(now, RuntimeError(f"{problem}; restart the process{self._exhausted_hint}"))
 
     def tick(self, now: float) -> None:
         # Nothing here can end a hung event loop, so the leases of its jobs are left to expire.
-        for attempt in self.runner.attempts.values() if self.runner.is_loop_blocked else ():
-            is_unlimited = attempt.task.is_async and attempt.task.timeout is None
-            if is_unlimited and self.runner.loop_blocked_for > BLOCKED_LEASES_MAX * attempt.lease:
-                attempt.is_renewed = False
+        for attempt in list(self.leases.held) if self.runner.is_loop_blocked else ():
+            if attempt.task.is_async and self.runner.loop_blocked_for > BLOCKED_LEASES_MAX * attempt.lease:
+                self._release_unsent([attempt])
+                if attempt.settlement is None and attempt.task.timeout is None:
+                    attempt.is_renewed = False
         super().tick(now)
 
     def _wanted(self) -> int:
@@ -86,10 +90,7 @@ class LocalDispatcher(Dispatcher):
         # A job that is about to die gets its one error when it has stopped.
         is_dying = attempt.stop_cause == "timeout" and attempt.message.get("last_attempt")
         write = attempt.log.warning if is_dying or attempt.stop_cause == "grace" else attempt.log.error
-        write(
-            "has not stopped, and keeps its slot and its lease until it does; "
-            "only `python -m mortarmq worker` can end such a job"
-        )
+        write(f"has not stopped, and keeps its slot and its lease until it does{self._stuck_hint}")
 
     def _handle_damage(self, runner: RunnerState, cause: str) -> None:
         """This process cannot be replaced."""

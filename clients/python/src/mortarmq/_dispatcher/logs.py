@@ -15,6 +15,8 @@ class JobLog(NamedTuple):
 
     message: Mapping[str, Any]
     """As the broker sent it."""
+    group: str | None = None
+    """That of a plain worker, whose sentences begin with "TOPIC/GROUP: the handler of PARTITION:SEQUENCE"."""
 
     def warning(self, text: str, *arguments: object, error: BaseException | None = None) -> None:
         self._log(logging.WARNING, text, arguments, error)
@@ -56,10 +58,15 @@ class JobLog(NamedTuple):
 
         task, job_id = identify(self.message)
         subject = "on_dead for the job" if "dead_letter" in self.message else "the job"
+        names = (task, job_id)
+        if self.group:
+            subject = "the handler of"
+            names = (f"{task}/{self.group}", f"{self.message['partition']}:{self.message['sequence']}")
+
         exc_info = None if error is None else (type(error), error, error.__traceback__)
         file, line, function, _ = log.findCaller(stacklevel=3)
         template = f"%s: {subject} %s {text}"
-        record = log.makeRecord(log.name, level, file, line, template, (task, job_id, *arguments), exc_info, function)
+        record = log.makeRecord(log.name, level, file, line, template, (*names, *arguments), exc_info, function)
 
         # `extra` would raise if the app's record factory sets one of these fields too.
         vars(record).update(task=task, job_id=job_id, attempt=self.message["attempt"])

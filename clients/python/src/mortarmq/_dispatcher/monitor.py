@@ -27,11 +27,12 @@ class Monitor:
     """
 
     def __init__(self) -> None:
-        self._lock = threading.RLock()
+        self.lock = threading.RLock()
+        """Alone, it serves for a change for which no thread waits."""
         self._waiters: dict[Gate, Callable[[], object]] = {}
 
     def __enter__(self) -> None:
-        self._lock.acquire()
+        self.lock.acquire()
 
     def __exit__(self, *exception: object) -> None:
         try:
@@ -39,7 +40,7 @@ class Monitor:
                 del self._waiters[gate]
                 gate.open()
         finally:
-            self._lock.release()
+            self.lock.release()
 
     def wait(self, condition: Callable[[], object], timeout: float | None = None, gate: Gate | None = None) -> bool:
         """Leaves the `with` block until the condition holds, or until the timeout. Returns whether it holds."""
@@ -57,7 +58,7 @@ class Monitor:
             self.__exit__()
             gate.wait(timeout)
         finally:
-            self._lock.acquire()
+            self.lock.acquire()
             self._waiters.pop(gate, None)
         gate.collect()
 

@@ -58,6 +58,8 @@ class TaskInfo(NamedTuple):
     is_async: bool
     announces: bool = False
     """Whether a framework announces the outcome of each attempt, so that each needs a `Conclude`."""
+    group: str | None = None
+    """Is set if the task stands for the handler of a plain worker."""
 
     @property
     def is_on_dead(self) -> bool:

@@ -16,6 +16,19 @@ from .protocol import GROUP, Action, Write
 from .state import Attempt
 
 
+class Subscription(NamedTuple):
+    """The terms on which a worker consumes its topics."""
+
+    group: str
+    lease_ms: int | None = None
+    """Replaces that of the group."""
+    on_dead: bool = False
+    """Whether a dead-letter topic is read through its group `on_dead` instead."""
+
+
+TASKS = Subscription(GROUP, on_dead=True)
+
+
 class Settled(NamedTuple):
     """A request that has settled jobs, for tracing. It can cross a pipe."""
 
@@ -30,16 +43,20 @@ def worker_headers() -> dict[str, str]:
     return {"X-Narad-Client": f"mortarmq-python {quote(os.fsencode(socket.gethostname()))[:96]}:{os.getpid()}"}
 
 
-def work_request(items: Sequence[str], receive: Receive | None) -> Request:
+def work_request(items: Sequence[str], receive: Receive | None, subscription: Subscription = TASKS) -> Request:
     """The items are already encoded, as are the results in them.
 
     It is not repeated, because its lane may have other tasks to serve. A failure moves the client to the next node.
     """
-    body = f'{{"group":"{GROUP}"'
+    body = f'{{"group":{encode_json(subscription.group)}'
+    if not subscription.on_dead:
+        body += ',"on_dead":false'
     if items:
         body += f',"settle":[{",".join(items)}]'
     if receive:
         terms = {"topics": receive.topics, "max": receive.max, "running": receive.running, "wait_ms": receive.wait_ms}
+        if subscription.lease_ms:
+            terms["lease_ms"] = subscription.lease_ms
         body += f',"receive":{encode_json(terms | {"payload_encoding": "base64"})}'
 
     request = Request("POST", "/work", body=f"{body}}}".encode(), is_abandoned=lambda: True)
@@ -80,12 +97,12 @@ def describe_settled(batch: Sequence[Attempt], started_ns: int) -> Settled:
     return Settled(jobs, started_ns, time.time_ns())
 
 
-def record_spans(client: Client, settled: Settled) -> None:
+def record_spans(client: Client, settled: Settled, group: str = GROUP) -> None:
     """Records one span for each task and action."""
     assert client._tracing is not None
     groups: dict[tuple[str, Action], list[Delivery]] = {}
     for action, fields in settled.jobs:
-        groups.setdefault((fields["topic"], action), []).append(decode_delivery(fields, GROUP))
+        groups.setdefault((fields["topic"], action), []).append(decode_delivery(fields, group))
 
     for (_, action), messages in groups.items():
         settling = Settling(action, messages)

@@ -71,7 +71,7 @@ class Attempt:
 
     @property
     def log(self) -> JobLog:
-        return JobLog(self.message)
+        return JobLog(self.message, self.task.group)
 
     @property
     def has_unsaved_steps(self) -> bool:

@@ -4,12 +4,10 @@ import asyncio
 import concurrent.futures
 import functools
 import inspect
-import time
 from collections.abc import Iterable
 from contextvars import ContextVar
 from types import AsyncGeneratorType, CoroutineType, FunctionType, GeneratorType, MethodType
 
-from .._consumer.leases import Lease
 from .._fork import ExitInChild
 from .._signatures import signature_of
 from ..errors import Postpone, Reject, Retry
@@ -34,22 +32,17 @@ class SetupError(RuntimeError):
 
 
 class HandlerCall(ExitInChild):
-    """Surrounds one call of a handler. Only this time counts toward its timeout."""
+    """Surrounds one call of a handler."""
 
-    def __init__(self, lease: Lease) -> None:
-        self._lease = lease
-
-    def __enter__(self) -> None:
-        super().__enter__()
-        self._lease.running_since = time.monotonic()
+    def __init__(self, message: Delivery) -> None:
+        self._message = message
 
     def __exit__(self, kind: object, error: BaseException | None, trace: object) -> None:
         super().__exit__(kind, error, trace)
-        self._lease.running_since = None
-        if self._lease.timeout_nack:
-            self._lease.message.check_lease()
+        if self._message._exceeded_timeout:
+            self._message.check_lease()
         if error is None:
-            check_not_postponed(self._lease.message)
+            check_not_postponed(self._message)
 
 
 class IdempotentCall(ExitInChild):

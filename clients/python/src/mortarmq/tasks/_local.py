@@ -44,11 +44,11 @@ class LocalWorker:
     def start(self, is_stopping: Callable[[], bool]) -> None:
         """Does all that precedes the first receive. An app whose start hook fails changes no settings."""
         self.runner.prepare_topics()
-        if self.runner.hooks.start(is_stopping):
+        if self.runner.hooks.start(is_stopping) and self.lanes.declarer:
             self.lanes.declarer.start()
 
     def fail(self, error: BaseException) -> None:
-        self.lanes.fail(error)
+        self.lanes.stop(error)
 
     def tick(self) -> None:
         now = monotonic()

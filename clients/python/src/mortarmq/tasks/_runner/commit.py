@@ -5,11 +5,12 @@ import json
 import threading
 from collections.abc import Callable
 
+from ..._dispatcher.commit import Commit
 from ..._dispatcher.protocol import ACK, COMMITTED, RELEASE, Settlement, Write
 from ..._operations import Operation, transaction
-from ..._retry import TRANSIENT, Request, encode_json
+from ..._retry import Request, encode_json
 from ...client import Client
-from ...errors import NotFoundError, OutcomeUnknownError, StaleLeaseError
+from ...errors import MortarMQError, NotFoundError
 from ...message import Publish, encode_batch
 from .._follow_ups import FollowUps
 from .broker_waits import BrokerWait
@@ -79,20 +80,13 @@ class Committer:
             return self._repeat(execution, lambda: send(build()))
 
     def _repeat(self, execution: Execution, send: Callable[[], object]) -> Settlement:
-        may_be_committed = False
+        commit = Commit(execution.log)
         while not self._closed.is_set():
             try:
                 send()
                 return COMMITTED
-            except StaleLeaseError as error:
-                if not error.acked:
-                    execution.log.warning("lost its lease before its transaction")
-                    return RELEASE
-                if error.committed is False or not may_be_committed:
-                    execution.log.warning("was already acked, so its output is dropped")
-                return COMMITTED
-            except TRANSIENT as error:
-                may_be_committed |= isinstance(error, OutcomeUnknownError)
-                execution.log.warning("cannot commit a transaction, and will keep trying: %s", error.args[0])
-                self._closed.wait(min(self._client._nodes.timeout / 20, 1))
+            except MortarMQError as error:
+                if settlement := commit.settlement_after(error):
+                    return settlement
+            self._closed.wait(min(self._client._nodes.timeout / 20, 1))
         return RELEASE

@@ -1,0 +1,53 @@
+"""The decisions in which a plain worker differs from a task worker inside a program."""
+
+import math
+
+from .._dispatcher.local import LocalDispatcher
+from .._dispatcher.protocol import ACK, Start
+from .._dispatcher.state import Attempt, RunnerState
+
+
+class HandlerDispatcher(LocalDispatcher):
+    """Its runner calls `start` inside the monitor, so a job can be released until then, and needs no deadline.
+
+    One turn of an event loop runs every ready handler, and many short ones can together outlast any such deadline.
+    """
+
+    _stuck_hint = _exhausted_hint = ""
+
+    def start(self, attempt: Attempt, now: float) -> bool:
+        """Begins the timeout of a job, unless it must not run."""
+        if now >= attempt.lease_ends_at:
+            self.stop_job(attempt, "lost lease", now)
+        if attempt.settlement or attempt.stop_cause:
+            return False
+        attempt.started_at = now
+        return True
+
+    def ack_and_pass_slot(self, attempt: Attempt, now: float) -> Attempt | None:
+        """Gives the slot of a job that has succeeded to the oldest prefetched one, and returns that.
+
+        It is a shortcut for `Finished` and `Start`, which cost as much as all the rest of a short handler's work. If it
+        returns `None`, it has done nothing.
+        """
+        if not self._prefetched or self._suspect_ids or attempt.stop_cause:
+            return None
+
+        del self.runner.attempts[attempt.number]
+        attempt.has_slot = False
+        self._running[attempt.task.name] -= 1
+        self.leases.settle(attempt, ACK)
+
+        successor = self._prefetched.popleft()
+        successor.runner = self.runner
+        successor.has_slot = True
+        self.runner.attempts[successor.number] = successor
+        self.dispatched_at = now
+        return successor
+
+    def _send(self, runner: RunnerState, batch: list[Attempt], now: float) -> None:
+        self.dispatched_at = now
+        runner.command(Start([(attempt.number, attempt.message) for attempt in batch], math.inf))
+
+    def _is_unsent(self, attempt: Attempt) -> bool:
+        return attempt.started_at is None
