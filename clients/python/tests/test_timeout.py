@@ -9,7 +9,7 @@ from datetime import timedelta
 import pytest
 
 from harness import until
-from mortarmq import AsyncClient, Outgoing, Publish
+from mortarmq import AsyncClient, Client, Outgoing, Publish
 
 
 async def ignore_stop_until(condition):
@@ -56,6 +56,42 @@ def test_blocking_handler_times_out_alone(client, topic, drain):
 
     drain(topic, handle, handler_timeout=1, concurrency=2)
     assert [letter.message.text for letter in client.list_dead_letters(topic)] == ["blocks"]
+
+
+@pytest.mark.parametrize("style", ["asyncio"])
+@pytest.mark.parametrize("block", [0.8, 2])
+def test_handler_catches_up_after_a_block(client, topic, drain, block):
+    client.update_group(topic, max_attempts=1)
+    client.publish_batch(topic, ["waits", "blocks"])
+    calls = []
+
+    async def handle(message):
+        calls.append(message.text)
+        if message.text == "blocks":
+            time.sleep(block)
+        await asyncio.sleep(0.1)
+
+    drain(topic, handle, handler_timeout=0.5, concurrency=2)
+    assert calls == ["waits", "blocks"]
+    assert [letter.message.text for letter in client.list_dead_letters(topic)] == ["blocks"]
+
+
+@pytest.mark.parametrize("style", ["asyncio"])
+def test_hung_loop_keeps_only_the_lease_that_has_timed_out(client, broker, topic, drain, monkeypatch):
+    monkeypatch.setattr("mortarmq._dispatcher.local.BLOCKED_LEASES_MAX", 1)
+    client.publish_batch(topic, ["waits", "blocks"])
+    causes = {}
+
+    async def handle(message):
+        causes[message.text] = message.cause
+        if (message.text, message.cause) == ("blocks", "first"):
+            with Client(broker.url) as observer:
+                until(lambda: observer.get_group(topic)["in_flight"] == 1)
+            time.sleep(1)
+        await asyncio.sleep(0.1)
+
+    drain(topic, handle, handler_timeout=0.5, concurrency=2, lease=1)
+    assert causes == {"waits": "lease_expired", "blocks": "nacked"}
 
 
 @pytest.mark.parametrize("turns", [2, 6, 12])

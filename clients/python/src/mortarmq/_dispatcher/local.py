@@ -46,9 +46,13 @@ class LocalDispatcher(Dispatcher):
         for attempt in list(self.leases.held) if self.runner.is_loop_blocked else ():
             if attempt.task.is_async and self.runner.loop_blocked_for > BLOCKED_LEASES_MAX * attempt.lease:
                 self._release_unsent([attempt])
-                if attempt.settlement is None and attempt.task.timeout is None:
+                if attempt.settlement is None and not self._outlasts_hang(attempt):
                     attempt.is_renewed = False
         super().tick(now)
+
+    def _outlasts_hang(self, attempt: Attempt) -> bool:
+        """Whether the job keeps its lease while its event loop hangs."""
+        return attempt.task.timeout is not None
 
     def _wanted(self) -> int:
         return 0 if self._suspects or self._is_isolating() else super()._wanted()

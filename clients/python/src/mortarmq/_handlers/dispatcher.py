@@ -14,6 +14,8 @@ class HandlerDispatcher(LocalDispatcher):
     """
 
     _stuck_hint = _exhausted_hint = ""
+    caught_up_to = math.inf
+    """The timeouts count only up to this time, except that of a handler which blocks the event loop."""
 
     def start(self, attempt: Attempt, now: float) -> bool:
         """Begins the timeout of a job, unless it must not run."""
@@ -30,7 +32,7 @@ class HandlerDispatcher(LocalDispatcher):
         It is a shortcut for `Finished` and `Start`, which cost as much as all the rest of a short handler's work. If it
         returns `None`, it has done nothing.
         """
-        if not self._prefetched or self._suspect_ids or attempt.stop_cause:
+        if not self._prefetched or attempt.stop_cause:
             return None
 
         del self.runner.attempts[attempt.number]
@@ -51,3 +53,13 @@ class HandlerDispatcher(LocalDispatcher):
 
     def _is_unsent(self, attempt: Attempt) -> bool:
         return attempt.started_at is None
+
+    def _outlasts_hang(self, attempt: Attempt) -> bool:
+        return attempt.stop_cause == "timeout"
+
+    def _check_progress(self, runner: RunnerState, now: float) -> None:
+        """A handler that another has held up gets time to catch up, so its timeout is always its own fault."""
+
+    def _check_duration(self, attempt: Attempt, duration: float, now: float) -> None:
+        lag = 0 if attempt is self.runner.loop_holder else max(now - self.caught_up_to, 0)
+        super()._check_duration(attempt, duration - lag, now)

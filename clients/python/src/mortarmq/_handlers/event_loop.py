@@ -63,6 +63,7 @@ class LoopRunner(HandlerRunner):
         current = asyncio.current_task(self._loop)
         holder = next((number for number in self._messages if self._tasks[number] is current), None)
         self._report(protocol.Heartbeat(self._heartbeat.blocked_for(), holder))
+        self.dispatcher.caught_up_to = self._heartbeat.caught_up_to()
         super()._tick(now)
 
     def _start(self, attempts: list[Attempt]) -> None:
