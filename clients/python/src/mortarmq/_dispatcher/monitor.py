@@ -28,7 +28,7 @@ class Monitor:
 
     def __init__(self) -> None:
         self.lock = threading.RLock()
-        """Alone, it serves for a change for which no thread waits."""
+        """A hot path may hold it directly, and call `wake` only after a change for which a thread may wait."""
         self._waiters: dict[Gate, Callable[[], object]] = {}
 
     def __enter__(self) -> None:
@@ -36,11 +36,15 @@ class Monitor:
 
     def __exit__(self, *exception: object) -> None:
         try:
-            for gate in [gate for gate, condition in self._waiters.items() if condition()]:
-                del self._waiters[gate]
-                gate.open()
+            self.wake()
         finally:
             self.lock.release()
+
+    def wake(self) -> None:
+        """Wakes the waiters whose conditions hold. Call it with `lock` held."""
+        for gate in [gate for gate, condition in self._waiters.items() if condition()]:
+            del self._waiters[gate]
+            gate.open()
 
     def wait(self, condition: Callable[[], object], timeout: float | None = None, gate: Gate | None = None) -> bool:
         """Leaves the `with` block until the condition holds, or until the timeout. Returns whether it holds."""

@@ -12,7 +12,7 @@ from .._retry import Request, Settling, encode_json
 from ..client import Client
 from ..message import Delivery, decode_delivery
 from .dispatcher import Receive
-from .protocol import GROUP, Action, Write
+from .protocol import ACK, GROUP, Action, Write
 from .state import Attempt
 
 
@@ -73,6 +73,9 @@ def write_request(write: Write) -> Request:
 
 def settlement_item(attempt: Attempt) -> str:
     assert attempt.settlement is not None
+    if attempt.settlement is ACK:
+        return _item(attempt, "ack") + "}"
+
     action, reason, delay_ms, result, pauses_task, until = attempt.settlement
     item = _item(attempt, action)
     if reason:

@@ -26,13 +26,13 @@ class HandlerDispatcher(LocalDispatcher):
         attempt.started_at = now
         return True
 
-    def ack_and_pass_slot(self, attempt: Attempt, now: float) -> Attempt | None:
-        """Gives the slot of a job that has succeeded to the oldest prefetched one, and returns that.
+    def ack(self, attempt: Attempt, now: float) -> Attempt | None:
+        """Settles a job that has succeeded. Returns the prefetched job that takes over its slot, if there is one.
 
-        It is a shortcut for `Finished` and `Start`, which cost as much as all the rest of a short handler's work. If it
-        returns `None`, it has done nothing.
+        It is a shortcut for `Finished` and `Start`, which cost as much as all the rest of a short handler's work.
         """
-        if not self._prefetched or attempt.stop_cause:
+        if not self._prefetched:
+            self._finish(attempt, ACK)
             return None
 
         del self.runner.attempts[attempt.number]

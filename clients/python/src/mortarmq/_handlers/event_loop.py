@@ -87,7 +87,7 @@ class LoopRunner(HandlerRunner):
         if may_run:
             settlement = await self._run(attempt)
             self._heartbeat.record_progress()
-            with self._monitor:
+            with self._monitor.lock:
                 # A handler may swallow the cancellation at the end of `run`, and return without doing its work.
                 successor = self._finish(attempt, protocol.STOPPED if self._is_closed else settlement, monotonic())
             if successor:

@@ -12,7 +12,7 @@ from .._dispatcher.clock import monotonic
 from .._dispatcher.commit import Commit
 from .._dispatcher.local import TICK
 from .._dispatcher.monitor import Monitor
-from .._dispatcher.protocol import ACK, COMMITTED, GROUP, RELEASE, STOPPED, Command, Event, Settlement, TaskInfo
+from .._dispatcher.protocol import ACK, BATCH_MAX, COMMITTED, GROUP, RELEASE, STOPPED, Settlement, TaskInfo
 from .._dispatcher.requests import Subscription
 from .._dispatcher.state import Attempt
 from .._operations import transaction
@@ -97,7 +97,7 @@ class HandlerRunner(ABC):
         self.dispatcher.tick(now)
         self.dispatcher.fail_if_exhausted(now)
 
-    def _handle_command(self, command: Command) -> None:
+    def _handle_command(self, command: protocol.Command) -> None:
         match command:
             case protocol.Start():
                 self._start([self.dispatcher.runner.attempts[number] for number, _ in command.jobs])
@@ -112,25 +112,30 @@ class HandlerRunner(ABC):
         message._exceeded_timeout = timeout
         message.lease_lost = True
 
-    def _report(self, event: Event) -> None:
+    def _report(self, event: protocol.Event) -> None:
         """Call it inside the monitor."""
         self.dispatcher.handle(self.dispatcher.runner, event, monotonic())
 
     def _begin(self, attempt: Attempt, now: float) -> bool:
-        """Whether to run the job. Call it inside the monitor."""
+        """Whether to run the job. Call it with the monitor's lock held."""
         if may_run := self.dispatcher.start(attempt, now):
             self._messages[attempt.number] = decode_delivery(attempt.message, self._options.group)
         return may_run
 
     def _finish(self, attempt: Attempt, settlement: Settlement, now: float) -> Attempt | None:
-        """May return the prefetched job that has taken over the slot. Call it inside the monitor."""
+        """May return the prefetched job that has taken over the slot. Call it with the monitor's lock held."""
         del self._messages[attempt.number]
-        if settlement is ACK and (successor := self.dispatcher.ack_and_pass_slot(attempt, now)):
-            return successor
+        if settlement is not ACK or attempt.stop_cause:
+            # A handler that was told to stop may have returned without doing its work.
+            self._report(protocol.Finished(attempt.number, STOPPED if attempt.stop_cause else settlement))
+            self._monitor.wake()
+            return None
 
-        # A handler that was told to stop may have returned without doing its work.
-        self._report(protocol.Finished(attempt.number, STOPPED if attempt.stop_cause else settlement))
-        return None
+        successor = self.dispatcher.ack(attempt, now)
+        # The settle lane waits only for the first settlement, and then until its batch is complete.
+        if not 1 < len(self.dispatcher.leases.settlements) < BATCH_MAX or not self.dispatcher.runner.attempts:
+            self._monitor.wake()
+        return successor
 
     def _report_return(self, attempt: Attempt) -> bool:
         """Ends the timeout of a job that is not finished yet. Returns false if its handler was told to stop."""

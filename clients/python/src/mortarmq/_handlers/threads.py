@@ -47,7 +47,7 @@ class ThreadRunner(HandlerRunner):
         attempt = None
         while attempt := attempt or self._ready.get():
             settlement = copy_for_job(context).run(complete, self._run(attempt))
-            with self._monitor:
+            with self._monitor.lock:
                 attempt = self._finish(attempt, settlement, now := monotonic())
                 if attempt and not self._begin(attempt, now):
                     attempt = None
