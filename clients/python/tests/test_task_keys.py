@@ -269,17 +269,15 @@ def test_long_chain_is_read_once(release, monkeypatch):
     until(lambda: app.client.get_group("index")["depth"] == 1)
     app.drain()
 
-    with monkeypatch.context() as patch:
-        patch.setattr("mortarmq.tasks._successors._FOLLOW_MIN", 0)
-        with pytest.raises(TimeoutError, match="more successors"):
-            jobs[0].result(0)
-
     requests = []
     send = Client._send
     monkeypatch.setattr(Client, "_send", lambda client, request: requests.append(request) or send(client, request))
-    for job in jobs:
-        assert job.result(100) == 1199
-        assert len(requests) <= 2 * len(jobs)
+    assert jobs[0].result(100) == 1199
+    assert len(requests) < len(jobs) / 10
+
+    requests.clear()
+    assert {job.result(100) for job in jobs} == {1199}
+    assert len(requests) == len(jobs)
 
 
 @pytest.mark.parametrize(

@@ -218,15 +218,13 @@ test("a long chain is read once", async (t) => {
   await until(async () => (await client.getGroup(name)).depth === 1);
   await app.drain();
 
-  const read = fetch;
-  const { mock } = t.mock.method(globalThis, "fetch", read);
-  mock.mockImplementationOnce((...args) => sleep(1100).then(() => read(...args)));
-  await assert.rejects(jobs[0].result({ timeoutMs: 0 }), { name: "ResultTimeoutError", message: /more successors/ });
+  const { mock } = t.mock.method(globalThis, "fetch", fetch);
+  assert.equal(await jobs[0].result(), 499);
+  assert(mock.callCount() < jobs.length / 10);
 
-  for (const job of jobs) {
-    assert.equal(await job.result(), 499);
-    assert(mock.callCount() <= 2 * jobs.length);
-  }
+  mock.resetCalls();
+  for (const job of jobs) assert.equal(await job.result(), 499);
+  assert.equal(mock.callCount(), jobs.length);
 });
 
 test("conflicting options", async () => {

@@ -72,7 +72,8 @@ export class Results {
   }
 
   /**
-   * Returns the job when it has ended, or after `waitMs` as it is. It throws a temporary error only after that time.
+   * Returns the job, or the one that runs in its place, when it has ended or after `waitMs`. It throws a temporary error
+   * only after that time.
    *
    * @param signals Each rejects the call with its reason.
    */
@@ -238,7 +239,7 @@ export class Results {
 
   async #ask(ids: string[], waitMs: number | undefined, signal: AbortSignal): Promise<Answer[]> {
     const url = this.#nodes.current;
-    const body = { ids, group: this.#group, wait_ms: waitMs };
+    const body = { ids, group: this.#group, wait_ms: waitMs, follow: true };
     const request: Request = { method: "POST", path: "/jobs/status", body, waitMs, signal, ...ONE_ATTEMPT };
 
     const { results } =

@@ -4,6 +4,7 @@ import { checkNames, checkNoOptions, isObject } from "../checks.js";
 import { nodesOf, type Client } from "../client/index.js";
 import type { CancelOptions, RetryOptions } from "../client/jobs.js";
 import { redirected } from "../client/redirect.js";
+import { Results } from "../client/results.js";
 import { ForbiddenError } from "../errors.js";
 import { isTransient, isUntrusted, send } from "../request.js";
 import { ROUNDED } from "../rounded.js";
@@ -12,7 +13,6 @@ import { shareClasses } from "../copies.js";
 import type { Job, JobState } from "../views.js";
 import { GROUP } from "./options.js";
 import { blankJob, hasStatus, isOver, progressRequest } from "./statuses.js";
-import { waitForLast } from "./successors.js";
 
 export interface ResultOptions {
   /** How long to wait for the job's end; no limit by default. */
@@ -104,7 +104,8 @@ export class JobHandle<Result = unknown> {
     const isInJob = caller !== undefined && !caller.hasReturned;
     const signals = [...(signal ? [signal] : []), ...(isInJob ? [caller.signal] : [])];
     if (isInJob) caller.warnOfBlocking();
-    const ended = waitForLast(this.client, this.id, timeoutMs, signals);
+    const waits = results.getOrInsertComputed(this.client, () => new Results(nodesOf(this.client), GROUP));
+    const ended = waits.wait(this.id, timeoutMs, signals);
     try {
       const job = await (isInJob ? caller.withoutSlot(ended) : ended);
       const failure = errorOf(job);
@@ -165,7 +166,6 @@ export class JobHandle<Result = unknown> {
 /** Why a job has no result, if it has none. */
 export function errorOf(job: Job): ResultError | undefined {
   const { state_name: state, reason, cause, last_error, result_error } = job;
-  if (job.superseded_by) return new ResultTimeoutError(job, "has more successors than could be read");
   if (!isOver(job)) {
     const remedy = reason === "no_consumer" ? ": no worker runs this task, so start one" : "";
     return new ResultTimeoutError(job, `is still ${state}${reason ? ` (${reason})` : ""}${remedy}`);
@@ -190,3 +190,6 @@ export function errorOf(job: Job): ResultError | undefined {
 }
 
 shareClasses({ JobHandle, JobFailedError, ResultUnavailableError, ResultTimeoutError });
+
+/** The waits of one client share their requests. */
+const results = new WeakMap<Client, Results>();

@@ -6,19 +6,10 @@ import { errorOfResponse, send, type Body, type Request } from "../request.js";
 import type { Job, JobState, JobStateName } from "../views.js";
 import { GROUP } from "./options.js";
 
-/**
- * A superseded job has the status of the one that runs in its place.
- *
- * @param found Gets every status that is read, including those of superseded jobs.
- */
-export async function readStatuses(
-  client: Client,
-  ids: readonly string[],
-  signal?: AbortSignal,
-  found = new Map<string, Job>(),
-): Promise<Job[]> {
+/** A superseded job has the status of the one that runs in its place. */
+export async function readStatuses(client: Client, ids: readonly string[], signal?: AbortSignal): Promise<Job[]> {
+  const found = new Map<string, Job>();
   for (;;) {
-    ids = ids.map((id) => lastSuccessor(id, found));
     const unread = [...new Set(ids)].filter((id) => !found.has(id));
     if (unread.length === 0) return ids.map((id) => found.get(id) as Job);
 
@@ -54,7 +45,7 @@ async function readSome(client: Client, ids: string[], signal: AbortSignal | und
   const { results } = await send<{ results: (Body & { status: number })[] }>(nodes, {
     method: "POST",
     path: "/jobs/status",
-    body: { ids, group: GROUP },
+    body: { ids, group: GROUP, follow: true },
     needsLeader: true,
     hasConnected: true,
     signal,
@@ -74,11 +65,6 @@ async function readSome(client: Client, ids: string[], signal: AbortSignal | und
   // The node may be cut off from the leader.
   nodes.failOver(url);
   throw failure ?? new TypeError(`${url} has responded without any status`);
-}
-
-function lastSuccessor(id: string, found: Map<string, Job>): string {
-  for (let later; (later = found.get(id)?.superseded_by);) id = later.id;
-  return id;
 }
 
 /** No broker reports this state. Only the errors of a wait have it. */

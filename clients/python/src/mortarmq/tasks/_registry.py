@@ -10,7 +10,6 @@ from .. import _test_brokers
 from ..client import AsyncClient, Client
 from ._definition import Definition
 from ._results import close_results
-from ._successors import Successors
 from .middleware import Middleware
 
 if TYPE_CHECKING:
@@ -46,7 +45,6 @@ class Registry:
         """The `on_dead` handlers for all tasks."""
         self.runners: dict[object, Collection[str]] = {}
         """The tasks of each runner in this process, which has read their middleware and handlers at its start."""
-        self.successors = Successors()
         self.waiting_parents: dict[tuple[str, str], tuple[str, ...]] = {}
         """The jobs that `drain` has left in a `step.wait`, by id and group, with the ids that they wait for."""
         self._given = client
@@ -120,7 +118,6 @@ class Registry:
         if previous is None:
             return
 
-        self.successors = Successors()
         self.waiting_parents.clear()
         for definition in self.definitions.values():
             definition.forget_topic()

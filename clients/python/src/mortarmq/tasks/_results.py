@@ -263,7 +263,8 @@ def _check_id(job_id: str) -> None:
 def _status_request(ids: list[str], wait: float | None) -> Request:
     """It gets one attempt, after whose failure the client moves on to the next node."""
     terms = {} if wait is None else {"wait_ms": milliseconds("wait", wait)}
-    request = Request("POST", "/jobs/status", body={"ids": ids, "group": GROUP} | terms, expected_field="results")
+    body = {"ids": ids, "group": GROUP, "follow": True} | terms
+    request = Request("POST", "/jobs/status", body=body, expected_field="results")
     request.wait = wait or 0
     request.is_abandoned = lambda: True
     request.outlasts_proxy = True

@@ -12,11 +12,15 @@ from ..errors import NotFoundError
 from ._results import answers_of
 
 
-def read_jobs(ids: Sequence[str]) -> Operation[dict[str, views.Job | None]]:
-    """Reads up to 1,000 jobs with their results. An unknown one is `None`."""
+def read_jobs(ids: Sequence[str], *, follow: bool = False) -> Operation[dict[str, views.Job | None]]:
+    """Reads up to 1,000 jobs with their results. An unknown one is `None`.
+
+    With `follow`, a superseded job has the status of the one that runs in its place.
+    """
     found: dict[str, views.Job | None] = {}
     while unread := [job_id for job_id in ids if job_id not in found]:
-        body = yield Request("POST", "/jobs/status", body={"ids": unread, "group": GROUP}, expected_field="results")
+        terms = {"ids": unread, "group": GROUP, "follow": follow}
+        body = yield Request("POST", "/jobs/status", body=terms, expected_field="results")
         for job_id, answer in answers_of(unread, body).items():
             if isinstance(answer, Exception) and not isinstance(answer, NotFoundError):
                 raise answer

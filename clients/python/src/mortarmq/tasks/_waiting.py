@@ -57,7 +57,7 @@ class Wait:
             self._execution.message.check_lease()
 
     def for_end(self, job_id: str, timeout: float) -> Steps[views.Job]:
-        """Returns the job when it has ended, or its state after `timeout` seconds."""
+        """Returns the job, or the one that runs in its place, when it has ended or after `timeout` seconds."""
         if timeout:
             with self._results.query(job_id, waits=True) as query:
                 yield from self._without_slot(query, timeout)

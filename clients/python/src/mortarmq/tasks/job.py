@@ -160,7 +160,7 @@ class Job[R]:
     def _result(self, limit: float) -> Steps[R]:
         wait = Wait(self._registry.client)
         try:
-            job = yield from self._registry.successors.wait_for_last(wait, self._id(), limit)
+            job = yield from wait.for_end(self._id(), limit)
         finally:
             yield from wait.reclaim_slot()
 

@@ -42,5 +42,5 @@ export interface Host extends Storage {
   /** Whether every job in the saved value `waiting_for` has ended. It reads none of their results. */
   haveAllEnded(): Promise<boolean>;
   /** As `readStatuses`. A host that cannot suspend waits up to `timeoutMs` for the ends of the jobs. */
-  statusesOf(jobs: readonly JobHandle[], found: Map<string, Job>, timeoutMs: number): Promise<Job[]>;
+  statusesOf(jobs: readonly JobHandle[], timeoutMs: number): Promise<Job[]>;
 }

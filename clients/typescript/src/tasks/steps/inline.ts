@@ -73,7 +73,7 @@ export class DirectCall implements Host {
     return Promise.resolve(true);
   }
 
-  async statusesOf(jobs: readonly JobHandle[], _found: unknown, timeoutMs: number): Promise<Job[]> {
+  async statusesOf(jobs: readonly JobHandle[], timeoutMs: number): Promise<Job[]> {
     await Promise.allSettled(jobs.map((job) => job.result({ timeoutMs })));
 
     const ids = jobs.filter((job) => !(job instanceof InlineJob)).map(({ id }) => id);

@@ -140,10 +140,10 @@ export class LeasedJob implements Host {
   }
 
   /** It reads as the worker, because the broker wakes the job by what the worker may see. */
-  statusesOf(jobs: readonly JobHandle[], found: Map<string, Job>): Promise<Job[]> {
+  statusesOf(jobs: readonly JobHandle[]): Promise<Job[]> {
     const ids = jobs.map(({ id }) => id);
     return this.#requests.persist("read the jobs that it waits for", () =>
-      readStatuses(this.#client, ids, this.#requests.signal, found),
+      readStatuses(this.#client, ids, this.#requests.signal),
     );
   }
 

@@ -45,15 +45,14 @@ export async function awaitOutcomes(
     const mayCount = !isLate && jobs.length > 1 && isListed(given);
     if (mayCount) await saved.flush();
     if (!mayCount || (await host.haveAllEnded())) {
-      const found = new Map<string, Job>();
-      const statuses = await host.statusesOf(jobs, found, Math.max(timeoutMs, 0));
+      const statuses = await host.statusesOf(jobs, Math.max(timeoutMs, 0));
       const ids = statuses.map(idOf);
       if (!isListed(ids)) saved.setText(WAITING_FOR, JSON.stringify(ids));
       if (isLate || statuses.every(isOver) || !host.leaveFunction) {
         return given.map((id, index) => outcomeOf(id, statuses[index] as Job));
       }
       // The broker keeps the results of the jobs that a wait names, and where each superseded one leads.
-      awaited = [...ids, ...found.keys()];
+      awaited = [...ids, ...given];
     }
 
     const untilMs = Math.min(deadline, Date.now() + FOREVER_MS);

@@ -7,7 +7,6 @@ from collections.abc import Sequence
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
-from ... import views
 from ..._dispatcher.protocol import WAITING_FOR
 from ...errors import Reject
 from .._failure import summarize
@@ -223,13 +222,14 @@ class AttemptSteps(Steps):
         if not is_over and len(given) > 1 and sorted(listed) == sorted(given) and not self._have_all_ended():
             return suspension(tuple(dict.fromkeys(given)))
 
-        ids, found = self._read_last_successors(given)
+        found = perform(self._execution, partial(read_jobs, list(dict.fromkeys(given)), follow=True), self._client)
+        ids = [job["id"] if (job := found[it]) else it for it in given]
         if listed != ids:
             values.put(WAITING_FOR, ids)
-        if is_over or all(has_ended(found[it]) for it in ids):
-            return [{"id": job_id, **outcome_of(found[it])} for job_id, it in zip(given, ids, strict=True)]
+        if is_over or all(map(has_ended, found.values())):
+            return [{"id": it, **outcome_of(found[it])} for it in given]
         # The broker keeps the results of the jobs that a wait names, and where each superseded one leads.
-        return suspension(tuple(dict.fromkeys([*ids, *found]))[:JOBS_MAX])
+        return suspension(tuple(dict.fromkeys([*ids, *given]))[:JOBS_MAX])
 
     def _have_all_ended(self) -> bool:
         """Lets the broker count the jobs in `waiting_for`."""
@@ -237,14 +237,6 @@ class AttemptSteps(Steps):
         job_id, group = self._execution.fields["id"], self._execution.message.group
         progress = perform(self._execution, partial(read_progress, job_id, group), self._client)
         return bool(progress["ended"] == progress["total"])
-
-    def _read_last_successors(self, ids: list[str]) -> tuple[list[str], dict[str, views.Job | None]]:
-        """Replaces each superseded job by the one that runs in its place. Also returns every job that it has read."""
-        found: dict[str, views.Job | None] = {}
-        while unread := [job_id for job_id in dict.fromkeys(ids) if job_id not in found]:
-            found |= perform(self._execution, partial(read_jobs, unread), self._client)
-            ids = [_last_known(job_id, found) for job_id in ids]
-        return ids, found
 
     def _suspend(self, suspension: Suspension) -> Suspension:
         # The exception may be swallowed, as by `asyncio.gather(..., return_exceptions=True)`.
@@ -256,9 +248,3 @@ def _is_final(error: Exception) -> bool:
     """A dead job can be retried, and one that has outlasted the timeout can still end."""
     is_failed = isinstance(error, JobFailedError) and error.job["state_name"] != "dead"
     return is_failed or isinstance(error, ResultUnavailableError)
-
-
-def _last_known(job_id: str, found: dict[str, views.Job | None]) -> str:
-    while (job := found.get(job_id)) and (successor := job.get("superseded_by")):
-        job_id = successor["id"]
-    return job_id
