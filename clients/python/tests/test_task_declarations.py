@@ -128,6 +128,7 @@ def test_busy_worker_keeps_declaring_and_stops_once(app, script, serve):
 def test_drain_declares_no_schedule(app, script):
     script.responses = [{"interval_ms": 10_000}]
     app.task(lambda: None, name="tick", cron="@daily")
+    app.client.create_topic("tick", preset="jobs")
     app.drain()
     assert script.phases() == ["start", "stop"]
     assert (script.bodies[0]["skip_schedules"], "schedule" in script.bodies[0]["tasks"][0]) == (True, False)
@@ -135,6 +136,8 @@ def test_drain_declares_no_schedule(app, script):
 
 def test_temporary_error_holds_up_no_job_and_is_one_line(app, script, serve, caplog):
     tasks = [app.task(lambda: 1, name=f"t{index}") for index in range(8)]
+    for task in tasks:
+        app.client.create_topic(task.name, preset="jobs")
     script.responses = [{"errors": [error_item(task.name, 503) for task in tasks[1:]]}]
     serve()
     assert tasks[0].enqueue().result(30) == 1
@@ -220,6 +223,7 @@ def test_lasting_notice_is_logged_once(app, script, serve, caplog):
 
     caplog.set_level(logging.INFO, "mortarmq")
     app.task(lambda: None, name="mail")
+    app.client.create_topic("mail", preset="jobs")
     script.responses = [notices("info", "warning"), notices("info", "warning", "error"), notices("error")]
     serve()
     until(lambda: len(script.bodies) > 4)

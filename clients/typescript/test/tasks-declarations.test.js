@@ -109,10 +109,17 @@ test("a worker declares at its start, regularly, and at its stop", async (t) => 
   await stop();
   assert.match(phases(), /^start (run )+stop$/);
 
-  const task = { topic: `${app.name}.a`, source: "mortarmq", settings: { max_attempts: 3 }, on_dead: true };
+  const task = {
+    topic: `${app.name}.a`,
+    source: "mortarmq",
+    settings: { max_attempts: 3 },
+    max_priority: 1,
+    on_dead: true,
+  };
   const origin = "test/tasks-declarations.test";
   const expected = { app: app.name, worker: bodies[0].worker, tasks: [task], other_tasks: [`${app.name}.b`] };
-  for (const body of bodies) assert.deepEqual(body, { ...expected, origin, slots: 3, phase: body.phase });
+  for (const body of bodies)
+    assert.deepEqual(body, { ...expected, origin, create_topics: true, slots: 3, phase: body.phase });
 });
 
 test("a drain leaves schedules alone", async (t) => {

@@ -78,7 +78,10 @@ test("a topic of another preset is refused", async (t) => {
   const { name } = await client.createTopic(newName(), { preset: "simple" });
   const { app, task } = release(name);
   for (const use of [task.enqueue, () => app.drain(), () => deploy(t, name)]) {
-    await assert.rejects(use(), { name: "ConflictError", message: /has the preset simple.*another name/ });
+    await assert.rejects(use(), {
+      name: "ConflictError",
+      message: /has (the preset simple|another preset than jobs).*another name/,
+    });
   }
 });
 

@@ -135,10 +135,6 @@ export class Pool implements Dispatcher {
     }
   }
 
-  prepare(task: string): void {
-    this.serving[0]?.send({ type: "prepare", task });
-  }
-
   async abandon(): Promise<void> {
     const busy = [...this.#runners].filter(({ jobs }) => jobs.values().some((job) => !job.isDecided));
     for (const runner of busy) runner.kill();

@@ -5,7 +5,7 @@
 
 import { randomUUID } from "node:crypto";
 
-import { ForbiddenError, InvalidRequestError, MortarMQError } from "../errors.js";
+import { ConflictError, ForbiddenError, InvalidRequestError, MortarMQError } from "../errors.js";
 import { workerHeaders, type Nodes } from "../nodes.js";
 import { outageLogOf } from "../outage.js";
 import { errorOfResponse, send, type Request } from "../request.js";
@@ -23,6 +23,7 @@ export interface Declaration {
   tasks: TaskDeclaration[];
   /** The tasks that are in the code, but that this worker does not serve. */
   other_tasks: string[];
+  create_topics: true;
   skip_schedules?: true;
   /** The number of jobs that the worker can run at once. */
   slots?: number;
@@ -33,6 +34,7 @@ export interface TaskDeclaration {
   /** Tells two apps without a name apart. */
   source: string;
   settings: object;
+  max_priority?: number;
   schedule?: object;
   on_dead?: true;
 }
@@ -47,8 +49,6 @@ type Refusal = Outcome & { topic: string };
 
 export interface DeclarerOptions {
   log: Log;
-  /** Has the topic of a task created again. */
-  recreate: (task: string) => void;
   /** Declares while jobs block the event loop. */
   standby: Standby | undefined;
 }
@@ -96,7 +96,7 @@ export class Declarer {
     }
   }
 
-  /** Declares again within a second, as a topic that was deleted needs. */
+  /** Declares again within a second, which creates a topic that was deleted. */
   repeat(topic: string): void {
     if (this.#declaration.tasks.some((task) => task.topic === topic && task.on_dead)) this.undeclared.add(topic);
     this.#mustRepeat = true;
@@ -143,7 +143,6 @@ export class Declarer {
       if (!isRefused && !this.#forbidden.has(topic)) this.undeclared.delete(topic);
     }
 
-    for (const { topic, status } of errors) if (status === 404) this.#options.recreate(topic);
     if (pending.length > 0) this.#mustRepeat = true;
     else this.#phase = "run";
     this.#intervalMs = interval_ms;
@@ -214,7 +213,6 @@ export class Declarer {
       if (level === "info" || isNew(line)) log[LEVELS[level]](line);
     }
 
-    // A missing topic is logged when it is created again.
     const refusals = errors.filter(({ topic, status }) => status !== 404 && isNew(`${topic} ${status}`));
     log.warnOfTopics(
       refusals.filter(isTemporary).map(({ topic, error = "" }) => ({
@@ -232,6 +230,8 @@ export class Declarer {
     const { code, status } = error;
 
     const problem = `cannot declare the task ${refusal.topic}: ${error.problem}`;
+    if (status === 403) return new ForbiddenError(problem, { code, status });
+    if (status === 409) return new ConflictError(problem, { code, status, remedy: "Change the task or its topic." });
     const remedy = `Correct the options of the task ${refusal.topic}.`;
     return new InvalidRequestError(problem, { code, status, remedy });
   }
@@ -258,7 +258,7 @@ const LIMITS = [
 ];
 const LEVELS = { info: "info", warning: "warn", error: "error" } as const;
 /** The statuses with which the broker refuses an option or a schedule for good. */
-const INVALID_STATUSES = [400, 409, 413, 422];
+const INVALID_STATUSES = [400, 403, 409, 413, 422];
 const RETRY_MS = 1000;
 /** How long a stopping worker waits for the broker to take note. */
 const STOP_MS = 700;

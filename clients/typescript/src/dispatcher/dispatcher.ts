@@ -26,8 +26,6 @@ export interface Dispatcher {
   advance(now: number): void;
   /** Acts on the passing of time. Everything that the runners have reported before `now` has been handled. */
   check(now: number): void;
-  /** Has a runner create the topic of a task again. */
-  prepare(task: string): void;
   /** Ends the jobs that have outlasted the grace period and their interruption, as far as it can. */
   abandon(): Promise<void>;
 }
@@ -141,10 +139,6 @@ export class LocalDispatcher implements Dispatcher {
     const hasFailed = now - (this.#allStuckSince ?? now) > stuckMaxMs;
     this.isExhausted = hasFailed && stuck === this.#jobs.unfinished;
     if (hasFailed) fail(new Error(`${noun} that do not stop hold all ${concurrency} slots; ${remedy}`));
-  }
-
-  prepare(task: string): void {
-    this.#slots.send({ type: "prepare", task });
   }
 
   /** The leases expire, because a release would start a retry beside the code that still runs. */

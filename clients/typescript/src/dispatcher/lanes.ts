@@ -92,10 +92,10 @@ export class Lanes {
     this.#writer = new Writer(nodes, jobs, log);
     this.#route = new WorkRoute(nodes, jobs, standby);
     const declared = declaration && { ...declaration, slots: dispatcher.size };
-    this.#declarer = declared && new Declarer(nodes, declared, { log, recreate: this.#recreate, standby });
+    this.#declarer = declared && new Declarer(nodes, declared, { log, standby });
     this.#intake = new Intake(jobs, dispatcher, {
       log,
-      recreate: this.#recreate,
+      recreate: (task) => this.#declarer?.repeat(task),
       undeclared: this.#declarer?.undeclared,
     });
     this.#renewer = new Renewer(jobs, this.#route, {
@@ -164,12 +164,6 @@ export class Lanes {
     if (this.#declarer) await this.#declarer.run(onStarted);
     else onStarted();
   }
-
-  /** A new topic has neither the task's schedule nor the group of its `onDead` handlers. */
-  readonly #recreate = (task: string): void => {
-    this.#dispatcher.prepare(task);
-    this.#declarer?.repeat(task);
-  };
 
   async #finishJobs(): Promise<void> {
     const unfinished = (): Job[] => [...this.#jobs.held].filter((job) => !job.isDecided);

@@ -69,9 +69,7 @@ export type Order =
   /** Has the runner log an attempt that has finished with a fatal settlement. */
   | { type: "conclude"; serial: number; isDead: boolean }
   /** The worker has begun to stop, so a job is released at a step once most of the grace period has passed. */
-  | { type: "stopping" }
-  /** The topic of the task was deleted. */
-  | { type: "prepare"; task: string };
+  | { type: "stopping" };
 
 /** From a runner. */
 export type Report =

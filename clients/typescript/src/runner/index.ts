@@ -19,8 +19,6 @@ import { Starter } from "./starter.js";
 
 export interface RunnerOptions extends Services {
   tasks: readonly Work[];
-  /** Creates the topic of a task again. */
-  prepare: (task: string) => void;
   /** Gets the error of each attempt that fails without asking for its retry, before the attempt is settled. */
   onFailure?: (error: unknown) => void;
   /** Gets each attempt that has finished, before it is settled. */
@@ -90,9 +88,6 @@ export class Runner {
         break;
       case "stopping":
         for (const attempt of this.#attempts.values()) attempt.stoppingSince ??= performance.now();
-        break;
-      case "prepare":
-        this.#options.prepare(order.task);
     }
   }
 

@@ -2,15 +2,14 @@
 
 import type { Client } from "../client/index.js";
 import { isNameTaken } from "../client/topics.js";
-import type { Log } from "../dispatcher/log.js";
 import { ConflictError, ForbiddenError, InvalidRequestError, NotFoundError } from "../errors.js";
 import type { Topic } from "../views.js";
 import { settingsOf } from "./options.js";
 import type { Definition } from "./task.js";
 
 /** Returns the task's topic, and creates it if needed. It reads first, so that an existing one needs no `create` grant. */
-export async function openTopic(client: Client, task: Definition, log?: Log): Promise<Topic> {
-  const topic = (await unlessMissing(client.getTopic(task.name))) ?? (await create(client, task, log));
+export async function openTopic(client: Client, task: Definition): Promise<Topic> {
+  const topic = (await unlessMissing(client.getTopic(task.name))) ?? (await create(client, task));
   if (topic.preset === "jobs") return topic;
 
   const problem = `the topic ${task.name} has the preset ${topic.preset}, so it belongs to no task`;
@@ -18,11 +17,9 @@ export async function openTopic(client: Client, task: Definition, log?: Log): Pr
   throw new ConflictError(problem, { code: "TOPIC_EXISTS_MISMATCH", remedy });
 }
 
-async function create(client: Client, task: Definition, log: Log | undefined): Promise<Topic> {
+async function create(client: Client, task: Definition): Promise<Topic> {
   try {
-    const topic = await client.createTopic(task.name, { preset: "jobs", ...settingsOf(task.options) });
-    log?.info(`mortarmq ${task.name}: created its topic`);
-    return topic;
+    return await client.createTopic(task.name, { preset: "jobs", ...settingsOf(task.options) });
   } catch (error) {
     if (isNameTaken(error)) return client.getTopic(task.name);
     throw explainCreation(error, task);

@@ -98,7 +98,7 @@ def _serve(app: App, arguments: Arguments, tasks: Sequence[Definition], channel:
     # A replacement makes no request, so that an outage cannot fail it.
     if orders["tasks"] is None:
         with client._nodes.outage.enabled():
-            runner.prepare_topics()
+            runner.check_broker()
 
     client._nodes.has_connected = True
     runner.hooks.start()

@@ -10,7 +10,7 @@ from typing import Any, Literal
 
 from .._retry import TRANSIENT, Request, error_of_item, is_temporary
 from ..client import Client
-from ..errors import ForbiddenError, InvalidRequestError, MortarMQError
+from ..errors import ConflictError, ForbiddenError, InvalidRequestError, MortarMQError
 from ..message import log
 from .clock import monotonic
 from .dispatcher import Dispatcher
@@ -25,7 +25,7 @@ type _Item = Mapping[str, Any]
 _RETRY_INTERVAL = 1.0
 _STOP_TIMEOUT = 1.0
 """A worker need not wait longer, because the broker also notices that its declarations have ended."""
-_INVALID = (400, 409, 413, 422)
+_INVALID = (400, 403, 409, 413, 422)
 _LEVELS = {"info": logging.INFO, "warning": logging.WARNING, "error": logging.ERROR}
 _RETRYING = "cannot declare the settings, and will keep trying"
 _LIMITS = (
@@ -80,7 +80,7 @@ class Declarer:
         threading.Thread(target=self._repeat, name="mortarmq", daemon=True).start()
 
     def repeat_soon(self, topic: str) -> None:
-        """For a topic that is created again, without its declaration. Call it inside the monitor."""
+        """Has a deleted topic created again. Call it inside the monitor."""
         self._dispatcher.undeclared |= self._with_on_dead & {topic}
         self._due_at = min(self._due_at, monotonic() + _RETRY_INTERVAL)
 
@@ -153,7 +153,6 @@ class Declarer:
             raise _error_of(item)
         if item["status"] == 404:
             with self._monitor:
-                self._dispatcher.prepare(item["topic"])
                 self.repeat_soon(item["topic"])
 
     def _note_forbidden(self, notices: Sequence[_Item]) -> None:
@@ -216,4 +215,6 @@ def _error_of(item: _Item) -> MortarMQError:
     error.args = (f"cannot declare the task {item['topic']}: {error.args[0]}",)
     if isinstance(error, InvalidRequestError):
         error.remedy = f"Correct the options of the task {item['topic']}."
+    elif isinstance(error, ConflictError):
+        error.remedy = "Change the task or its topic."
     return error

@@ -238,11 +238,6 @@ class Dispatcher(ABC):
             if runner.send and runner.attempts:
                 runner.command(protocol.Stopping(self.grace))
 
-    def prepare(self, topic: str) -> None:
-        """Has a runner create a deleted topic again."""
-        if runner := next((it for it in self.runners if it.send and not it.is_retired and not it.is_blocked), None):
-            runner.command(protocol.Prepare(topic))
-
     @abstractmethod
     def _queue_suspect(self, attempt: Attempt) -> None:
         """Adds it to `_suspects`, or finishes it."""

@@ -381,5 +381,4 @@ class Lanes:
 
         if self._topic_errors.get(topic) != 404:
             log.warning("%s: the topic was deleted with its jobs, and is created again", topic)
-        self._dispatcher.prepare(topic)
         declarer.repeat_soon(topic)

@@ -109,19 +109,13 @@ class Conclude(NamedTuple):
     """The fields of a `Conclusion`."""
 
 
-class Prepare(NamedTuple):
-    """Creates the deleted topic of a task again."""
-
-    task: str
-
-
 class Stopping(NamedTuple):
     """The worker has begun to stop."""
 
     grace: float
 
 
-Command = Start | Interrupt | Resume | Conclude | Prepare | Stopping
+Command = Start | Interrupt | Resume | Conclude | Stopping
 
 
 class Started(NamedTuple):

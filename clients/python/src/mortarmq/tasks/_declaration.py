@@ -24,6 +24,7 @@ def declaration_of(
     declaration: Declaration = {
         "tasks": [_describe(registry, task, sets_schedules=sets_schedules) for task in served],
         "other_tasks": sorted(registry.definitions.keys() - {task.name for task in served}),
+        "create_topics": True,
     }
     if registry.declared_name:
         declaration["app"] = registry.declared_name
@@ -57,8 +58,10 @@ def _module_name(name: str) -> str:
 
 
 def _describe(registry: Registry, task: Definition, *, sets_schedules: bool) -> dict[str, object]:
-    settings = {name: value for name, value in task.settings.items() if name != "max_priority"}
+    settings = dict(task.settings)
     fields: dict[str, object] = {"topic": task.name, "source": _source(task.function), "settings": settings}
+    if "max_priority" in settings:
+        fields["max_priority"] = settings.pop("max_priority")
     if sets_schedules and "cron" in task.options:
         fields["schedule"] = _schedule(task)
     if task.dead_handlers or registry.dead_handlers:

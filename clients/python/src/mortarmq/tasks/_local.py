@@ -43,7 +43,7 @@ class LocalWorker:
 
     def start(self, is_stopping: Callable[[], bool]) -> None:
         """Does all that precedes the first receive. An app whose start hook fails changes no settings."""
-        self.runner.prepare_topics()
+        self.runner.check_broker()
         if self.runner.hooks.start(is_stopping) and self.lanes.declarer:
             self.lanes.declarer.start()
 

@@ -1,11 +1,9 @@
 """Creates the topic of a task, and checks that an existing one suits it."""
 
 from collections.abc import Callable
-from contextlib import suppress
 
 from .. import _operations as operations
 from .. import views
-from .._dispatcher.protocol import GROUP
 from .._operations import Operation
 from .._operations.settings import check_existing
 from ..errors import ConflictError, ForbiddenError, InvalidRequestError, NotFoundError
@@ -50,27 +48,6 @@ def store[T](task: Definition, priority: int, publish: Callable[[], Operation[T]
     except NotFoundError:
         yield from ensure_topic(task, priority)
         return (yield from publish())
-
-
-def prepare_for_worker(task: Definition) -> Operation[None]:
-    """Comes before a worker's declaration, which applies all settings that can be changed."""
-    topic = yield from ensure_topic(task)
-    _check_priorities(task, topic)
-    if not task.is_unique:
-        yield from _warn_of_keep_latest(task)
-
-
-def _warn_of_keep_latest(task: Definition) -> Operation[None]:
-    """Changes nothing, because an operator may rely on the setting."""
-    with suppress(NotFoundError):
-        group = yield from operations.get_group(task.name, GROUP)
-        if group["settings"]["keep_latest"]:
-            log.warning(
-                "%s: its group has keep_latest, so jobs of one key run one at a time, and those of other producers "
-                "supersede each other; to end that, run `%s`",
-                task.name,
-                f"mortarmq groups set {task.name}/{GROUP} keep_latest=false",
-            )
 
 
 def _check_priorities(task: Definition, topic: views.Topic) -> None:

@@ -31,8 +31,8 @@ export async function declarationOf(
   const tasks = served.map(async (task) => ({
     topic: task.name,
     source,
-    // `max_priority` is fixed when the topic is created.
     settings: { ...settingsOf(task.options), max_priority: undefined },
+    max_priority: task.options.maxPriority,
     schedule: skipSchedules ? undefined : await scheduleOf(task),
     on_dead: registry.deadHandlersOf(task).length > 0 || undefined,
   }));
@@ -43,6 +43,7 @@ export async function declarationOf(
     origin: origin && !skipSchedules ? Buffer.from(origin).subarray(-ORIGIN_MAX).toString() : undefined,
     tasks: await Promise.all(tasks),
     other_tasks: others.map(({ name }) => name),
+    create_topics: true,
     skip_schedules: skipSchedules || undefined,
   };
 }

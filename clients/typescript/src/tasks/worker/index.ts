@@ -10,6 +10,7 @@ import { Lanes } from "../../dispatcher/lanes.js";
 import { checkLogger, Log, writeRecord, type Logger } from "../../dispatcher/log.js";
 import { isDeadLetterTopic, type Report, type TaskInfo } from "../../dispatcher/protocol.js";
 import { logOutages } from "../../outage.js";
+import { send } from "../../request.js";
 import type { Attempt, Work } from "../../runner/attempt.js";
 import { Runner, type RunnerOptions } from "../../runner/index.js";
 import { Standby } from "../../standby/index.js";
@@ -23,7 +24,6 @@ import { deadLetterInfo, deadLetterWork } from "./dead.js";
 import { declarationOf } from "./declaration.js";
 import { betweenHooks } from "./hooks.js";
 import { Repeats } from "./repeats.js";
-import { Topics } from "./topics.js";
 
 export interface RunOptions {
   /** How many jobs run at once, of all tasks together; 8 by default. Use 1 for functions that block. */
@@ -57,7 +57,6 @@ export class TaskWorker {
   readonly #drain: Drain | undefined;
   readonly #jobs: Jobs;
   readonly #stopping = new AbortController();
-  readonly #topics: Topics;
   /** Stops the dispatcher, once there is one. */
   #stopDispatcher: ((failure?: { error: unknown }) => void) | undefined;
 
@@ -82,7 +81,6 @@ export class TaskWorker {
     checkCount(this.tasks.length, withHandlers.length, registry.tasks.size);
     this.served = [...this.tasks.map(infoOf), ...withHandlers.map(deadLetterInfo)];
     this.#jobs = new Jobs(this.served);
-    this.#topics = new Topics(client, this.#log, this.#stopping.signal);
   }
 
   /** The number of attempts that it has started, without those of `onDead` handlers. */
@@ -124,9 +122,9 @@ export class TaskWorker {
     return this.#stopping.signal.aborted;
   }
 
-  /** Creates the topics, and returns the declaration of their tasks. */
+  /** Returns the declaration. It fails before any start hook if the broker is unreachable, or refuses the credentials. */
   async #prepare(file: string): Promise<Declaration> {
-    await this.#topics.open(this.tasks);
+    await send(nodesOf(this.#client), { method: "GET", path: "/whoami" });
     return declarationOf(this.#registry, this.tasks, { file, skipSchedules: this.#drain !== undefined });
   }
 
@@ -206,9 +204,6 @@ export class TaskWorker {
       workOf(registry, task),
       deadLetterWork(this.#client, registry, task, this.#log),
     ]);
-    const prepare = (task: string): void => {
-      this.#topics.recreate(registry.tasks.get(task) as Definition).catch(this.#fail);
-    };
     const onFailure = this.#drain?.raiseErrors ? this.#fail : undefined;
     const repeats = new Repeats();
     const onFinished: RunnerOptions["onFinished"] = (job, settlement) => {
@@ -223,7 +218,7 @@ export class TaskWorker {
     const log = this.#log;
     const options = { log, skipsDelays: this.#drain?.skipDelays ?? false, graceMs: this.#graceMs };
     const newSteps = (attempt: Attempt): Steps => new Steps(new LeasedJob(this.#client, attempt, options));
-    return new Runner(nodesOf(this.#client), { tasks, log, report, newSteps, prepare, onFailure, onFinished });
+    return new Runner(nodesOf(this.#client), { tasks, log, report, newSteps, onFailure, onFinished });
   }
 
   readonly #fail = (error: unknown): void => {

@@ -15,11 +15,9 @@ from ..._context import copy_for_job, empty_context
 from ..._dispatcher import protocol
 from ..._dispatcher.clock import monotonic
 from ..._dispatcher.protocol import Command, Conclusion, Event, Report, Settlement
-from ..._retry import TRANSIENT
-from ...errors import MortarMQError
+from ..._retry import Request
 from .._definition import Definition
 from .._registry import Registry
-from .._topic import prepare_for_worker
 from .broker_waits import report_slow_waits
 from .conclusions import Conclusions
 from .event_loop import EventLoop, OwnEventLoop
@@ -84,7 +82,6 @@ class Runner:
         self.is_draining = False
         """Whether the lent thread is that of a test. It then also gets the conclusions, and the user's Ctrl-C."""
         self._unreported: deque[Event] = deque()
-        self._preparing: set[str] = set()
         registry.runners[self] = self._tasks
 
     def inherit_context(self) -> None:
@@ -92,12 +89,11 @@ class Runner:
         for variable, value in copy_context().items():
             self._context.run(variable.set, value)
 
-    def prepare_topics(self) -> None:
-        """Creates the missing topics of its tasks, and checks the others."""
+    def check_broker(self) -> None:
+        """Fails before any start hook if the broker is unreachable, or refuses the credentials or the project."""
+        self._client._send(Request("GET", "/whoami", expected_field="grants"))
         if project := self._registry.project:
             self._client._run(project.check_topics(self._tasks))
-        for task in self._tasks.values():
-            self._client._run(prepare_for_worker(task))
 
     def handle(self, command: Command) -> None:
         """Only one thread at a time may call it. It never waits for a job."""
@@ -114,9 +110,6 @@ class Runner:
                 self._conclusions.start(command.number, Conclusion(*command.conclusion))
             case protocol.Stopping():
                 self.host.grace = GracePeriod(time.monotonic() + command.grace, command.grace)
-            case protocol.Prepare() if command.task not in self._preparing:
-                self._preparing.add(command.task)
-                self._start_thread(functools.partial(self._prepare_again, command.task))
 
     def send_heartbeat(self) -> None:
         """Also reports the jobs that wait for the broker. Do not call it inside the dispatcher's monitor."""
@@ -265,17 +258,6 @@ class Runner:
         self._flush()
         if not job.cancelled() and (error := job.exception()):
             self._fail(error)
-
-    def _prepare_again(self, name: str) -> None:
-        """After a temporary failure, or a response from a proxy, the dispatcher asks again."""
-        try:
-            self._client._run(prepare_for_worker(self._tasks[name]))
-        except MortarMQError as error:
-            is_temporary = isinstance(error, TRANSIENT) or (error.status is not None and error.code is None)
-            if not is_temporary and error.status != 404:
-                raise
-        finally:
-            self._preparing.discard(name)
 
     def _start_thread(self, target: Callable[[], None]) -> None:
         def run() -> None:
