@@ -364,7 +364,7 @@ def test_start_hook_can_configure_logging(app, launch, tmp_path):
     launch("shop:with_logging_in_a_hook")
     job = enqueue(app, "crash")
     until(lambda: any(f"the job {job.id} is dead" in line for line in events(tmp_path)))
-    assert "started" in events(tmp_path)[0]
+    assert "started" in next(line for line in events(tmp_path) if "created its topic" not in line)
 
 
 def test_failing_start_hook_fails_the_command(launch):

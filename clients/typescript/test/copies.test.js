@@ -168,7 +168,7 @@ for (const [file, header] of Object.entries({
     const refused = project(t, { [file]: `${header} app.task("no name", () => {});` });
     const failed = startNode(t, refused, COMMAND, file);
     assert.equal(await failed.exited, 1);
-    assert.match(failed.output, /^mortarmq-worker: cannot create the topic[^\n]*\n$/);
+    assert.match(failed.output, /^mortarmq-worker: cannot declare the task no name: [^\n]*\n$/);
   });
 }
 
