@@ -364,7 +364,10 @@ def test_start_hook_can_configure_logging(app, launch, tmp_path):
     launch("shop:with_logging_in_a_hook")
     job = enqueue(app, "crash")
     until(lambda: any(f"the job {job.id} is dead" in line for line in events(tmp_path)))
-    assert "started" in next(line for line in events(tmp_path) if "created its topic" not in line)
+    lines = events(tmp_path)
+    created = sum(line.endswith(": created its topic") for line in lines)
+    assert created > 0
+    assert "started" in lines[created]
 
 
 def test_failing_start_hook_fails_the_command(launch):

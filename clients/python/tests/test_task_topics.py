@@ -89,8 +89,10 @@ def test_topic_of_another_preset_is_refused(mortarmq_client):
     mortarmq_client.create_topic("mail")
     foreign = mortarmq_client.publish("mail", {})
     app, mail = declare(mortarmq_client)
-    for use in (mail.enqueue, app.drain, lambda: start_and_stop(app)):
-        with pytest.raises(ConflictError, match="has (the preset standard|another preset than jobs).*another name"):
+    with pytest.raises(ConflictError, match="has the preset standard.*another name"):
+        mail.enqueue()
+    for use in (app.drain, lambda: start_and_stop(app)):
+        with pytest.raises(ConflictError, match="has another preset than jobs.*another name"):
             use()
     assert [it.id for it in mortarmq_client.peek("mail", partition=foreign.partition)] == [foreign.id]
 

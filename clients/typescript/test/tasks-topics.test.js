@@ -77,11 +77,9 @@ test("a schedule follows cron", async (t) => {
 test("a topic of another preset is refused", async (t) => {
   const { name } = await client.createTopic(newName(), { preset: "simple" });
   const { app, task } = release(name);
-  for (const use of [task.enqueue, () => app.drain(), () => deploy(t, name)]) {
-    await assert.rejects(use(), {
-      name: "ConflictError",
-      message: /has (the preset simple|another preset than jobs).*another name/,
-    });
+  await assert.rejects(task.enqueue(), { name: "ConflictError", message: /has the preset simple.*another name/ });
+  for (const use of [() => app.drain(), () => deploy(t, name)]) {
+    await assert.rejects(use(), { name: "ConflictError", message: /has another preset than jobs.*another name/ });
   }
 });
 
