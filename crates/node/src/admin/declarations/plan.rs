@@ -260,7 +260,6 @@ impl<'a> Plan<'a> {
         self.request.declaration.as_ref().is_some_and(|declared| declared.settings.contains_key(setting.key()))
     }
 
-    /// The value of a setting that governs the task's jobs.
     /// Changes nothing, because an operator may rely on the setting.
     fn check_keep_latest(&mut self) {
         let has_group = self.topic.groups.contains_key(QUEUE_GROUP);
@@ -274,6 +273,7 @@ impl<'a> Plan<'a> {
         }
     }
 
+    /// The value of a setting that governs the task's jobs.
     fn actual(&self, setting: Setting) -> u64 {
         match self.topic.groups.get(QUEUE_GROUP) {
             Some(group) => self.base.state().groups[group].settings.get(setting),
