@@ -65,6 +65,10 @@ def crash() -> None:
 def measure(text: str) -> int:
     return len(text)
 
+@other.task
+def repeat(count: int) -> str:
+    return "x" * count
+
 @other.task(max_attempts=1, timeout=0.2)
 def spin() -> None:
     pathlib.Path(f"running-{os.getpid()}").touch()
@@ -293,6 +297,8 @@ def test_segmentation_fault_names_its_job_and_ends_its_programs(app, launch, tmp
         job.result(30)
     read_until(worker, f"the job {job.id} is dead")
     assert enqueue(app, "measure", text="x" * 900_000).result(30) == 900_000
+    jobs = [enqueue(app, "repeat", count=2**20 - 2) for _ in range(10)]
+    assert [len(job.result(30)) for job in jobs] == [2**20 - 2] * 10
     until(lambda: not any(map(is_running, running_pids(tmp_path))))
 
 

@@ -254,7 +254,7 @@ def test_a_direct_call_that_never_starts_does_not_warn(app):
         (lambda double: step.start("a", double.options(connection=object()), 1), TypeError, "without a connection"),
         (lambda double: step.start("a", double.options(idempotency_key="k"), 1), TypeError, "idempotency_key"),
         (lambda double: [step.save(str(it), 0) for it in range(100_001)], Reject, "100000 names"),
-        (lambda double: [step.save(str(it), "x" * 65_000) for it in range(259)], Reject, "16 MiB"),
+        (lambda double: [step.save(str(it), "x" * 10**6) for it in range(68)], Reject, "64 MiB"),
     ],
 )
 def test_a_direct_call_has_the_checks_of_a_job(body, kind, text):
@@ -501,14 +501,14 @@ def test_middleware_can_sleep_and_sees_other_exception_groups_unchanged(app):
 def test_a_child_without_a_stored_result_is_no_failed_job(app):
     @app.task
     def huge() -> str:
-        return "x" * 65_536
+        return "x" * 2**20
 
     @app.task
     def parent() -> None:
         step.wait("ended", step.start("child", huge))
 
     parent.enqueue()
-    with pytest.raises(Reject, match="can never succeed: .* has succeeded, but .* the limit is 65536"):
+    with pytest.raises(Reject, match="can never succeed: .* has succeeded, but .* the limit is 1048576"):
         app.drain(raise_errors=True)
 
 

@@ -254,7 +254,7 @@ def test_context_and_control_exceptions(app):
 @pytest.mark.parametrize(
     ("result", "text"),
     [
-        ("é" * 32_768, "has 65538 bytes"),
+        ("é" * 2**19, "has 1048578 bytes"),
         ({1}, "not a JSON type"),
         (float("inf"), "cannot represent"),
         ("\ud800", "Unicode"),
@@ -273,7 +273,7 @@ def test_results_at_the_limits(app, serve):
     nested = []
     for _ in range(200):
         nested = [nested]
-    results = ["é" * 2047, nested, None] * 100
+    results = ["é" * 2047, nested, None] * 100 + ["é" * (2**19 - 1)] * 10
 
     pick = app.task(lambda index: results[index], name="pick")
     jobs = [pick.enqueue(index) for index in range(len(results))]

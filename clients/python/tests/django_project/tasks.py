@@ -106,7 +106,7 @@ def _lose_lease():
 
 BEHAVIORS = {
     "returns": lambda: {1: (2.5, "é")},
-    "returns too much": lambda: "a" * 70_000,
+    "returns too much": lambda: "a" * 2**20,
     "returns an object": object,
     "returns NaN": lambda: float("nan"),
     "returns a generator": lambda: (it for it in ()),

@@ -104,16 +104,27 @@ class Channel:
                 del self._unsent[: self.socket.send(self._unsent)]
 
     def receive(self) -> list[Any]:
-        """Reads once, and returns the messages that are complete."""
-        try:
-            data = self.socket.recv(_READ_BYTES)
-        except BlockingIOError:
-            return []
-        except OSError:
-            data = b""
-        self.is_open = bool(data)
-        self._received += data
+        """Returns the next complete messages. Without any, a socket that does not block has been emptied."""
+        while True:
+            try:
+                data = self.socket.recv(_READ_BYTES)
+            except BlockingIOError:
+                return []
+            except OSError:
+                data = b""
+            self.is_open = bool(data)
+            self._received += data
 
+            # A socket that blocks must not wait for the rest of a large message.
+            if (messages := self._take_messages()) or not data or self.socket.getblocking():
+                return messages
+
+    def close(self) -> None:
+        with self._lock:
+            self.is_open = False
+            self.socket.close()
+
+    def _take_messages(self) -> list[Any]:
         messages: list[Any] = []
         start = 0
         while (body := start + _LENGTH.size) <= len(self._received):
@@ -126,8 +137,3 @@ class Channel:
             start = end
         del self._received[:start]
         return messages
-
-    def close(self) -> None:
-        with self._lock:
-            self.is_open = False
-            self.socket.close()

@@ -13,7 +13,7 @@ type Result = Mapping[str, Any]
 """The broker's response to one settlement or renewal."""
 
 _BATCH_BYTES_MAX = 512 << 10
-"""With the receipt handles and the topics of a receive, a body stays within the 1 MiB that proxies usually allow."""
+"""Keeps a body within the 1 MiB that proxies usually allow. A larger result has a request of its own."""
 
 
 class Leases:

@@ -12,8 +12,10 @@ BATCH_MAX = 100
 """The broker's limit on the settlements or the jobs of one request."""
 DEAD_LETTERS = "$dlq."
 """Prefixes the name of a task to give the topic of its dead letters."""
-VALUE_BYTES_MAX = 65_536
-"""The broker's limit on the JSON of a result or a saved value."""
+VALUE_BYTES_MAX = 1 << 20
+"""The limit on the JSON of any value of a job, such as its result or that of a step."""
+RECORD_BYTES_MAX = VALUE_BYTES_MAX + (64 << 10)
+"""The broker's limit on a saved value, which leaves room for a step's own fields."""
 LEASE_ENDS_AT = "lease_ends_at"
 """A field that the dispatcher adds to a job for its runner: the time before which its lease cannot have ended."""
 PROGRESS = "progress"

@@ -11,7 +11,7 @@ At each resume the function runs from the top, and every step that has a saved v
 steps thus runs again. Steps are found by name, which a run may use once. The functions whose names start with `a` are
 for `async` tasks.
 
-A name has at most 200 bytes, a value 64 KiB, and a job 100,000 names and 16 MiB. Beyond that, a step raises `Reject`.
+A name has at most 200 bytes, a value 1 MiB, and a job 100,000 names and 64 MiB. Beyond that, a step raises `Reject`.
 """
 
 import asyncio

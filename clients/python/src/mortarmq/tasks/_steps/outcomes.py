@@ -22,6 +22,7 @@ _STATE_NAMES = {"scheduled": "delayed", "leased": "running", "acked": "done", "s
 """By `state`, where they differ. The errors that 0.5.0 has saved have no `state_name`."""
 _INLINE_BYTES_MAX = 4096
 _PAGE_BYTES_MAX = 512 << 10
+"""A larger outcome has a page of its own."""
 
 
 def outcome_of(job: views.Job | None) -> Outcome:
@@ -75,7 +76,7 @@ def put_outcomes(values: SavedValues, step: OpenStep, outcomes: list[Outcome]) -
     pages: list[list[bytes]] = [[]]
     size = 1
     for text in texts:
-        if (size := size + len(text) + 1) > _PAGE_BYTES_MAX:
+        if (size := size + len(text) + 1) > _PAGE_BYTES_MAX and pages[-1]:
             pages.append([])
             size = len(text) + 2
         pages[-1].append(text)

@@ -3,11 +3,11 @@
 import json
 import threading
 import time
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
-from typing import TYPE_CHECKING, Any, NamedTuple, cast
+from typing import TYPE_CHECKING, Any, cast
 
-from ..._dispatcher.protocol import NO_STEP, PROGRESS, VALUE_BYTES_MAX, WAITING_FOR
+from ..._dispatcher.protocol import NO_STEP, PROGRESS, RECORD_BYTES_MAX, VALUE_BYTES_MAX, WAITING_FOR
 from ..._operations import Operation, path, start_children
 from ..._retry import Request, encode_json
 from ...client import Client
@@ -16,6 +16,7 @@ from ...message import Outgoing, encode_batch
 from .._runner.execution import Execution
 from .._runner.step_requests import perform
 from .._status import read_saved
+from .saves import Change, body_of, split
 
 if TYPE_CHECKING:
     from ..task import Enqueuer
@@ -25,25 +26,19 @@ MISSING = sentinel("MISSING")
 """Stands for a name without a value, since `None` is a value."""
 
 _NAMES_MAX = 100_000
-_JOB_BYTES_MAX = 16 << 20
+_JOB_BYTES_MAX = 64 << 20
 _ID_BYTES_MAX = 64
-_REQUEST_VALUES_MAX = 500
-"""Each may have a drop, and a request takes 1,000 of both."""
-_REQUEST_BYTES_MAX = (1 << 20) - 1024
 _FIRST_READ_BYTES = 2048
 """Every resume reads this much, even if it needs only a cursor."""
 _READ_BYTES = 4096
 """The cost that is assumed for a read by name."""
+_READ_PAGE_BYTES = 8 << 20
+"""A response has at most 20 MiB."""
+_EXTRA_BYTES_MAX = 16 << 10
+"""A quarter of the room around a value. A record has two such fields, and its order."""
+_VALUE_FIELDS = ("value", "state", "done")
+"""Those in which a step's record has the application's value."""
 _PROGRESS_INTERVAL = 1.0
-
-
-class _Change(NamedTuple):
-    text: bytes
-    is_page: bool = False
-    drop: str | None = None
-    """The prefix of the values that are dropped in the same commit."""
-    advances: bool = False
-    """Whether it is the value of a function that has just succeeded, so that the job's attempts start again."""
 
 
 class Values:
@@ -55,7 +50,7 @@ class Values:
         self._size = 0
         """As `_count`, it includes the values that were not read."""
         self._dropped: set[str] = set()
-        self._pending: dict[str, _Change] = {}
+        self._pending: dict[str, Change] = {}
         """The changes that the next `flush` saves, in their order."""
         self.flushes_at_close = False
         """Whether a retry depends on those."""
@@ -77,14 +72,14 @@ class Values:
 
     def put(self, name: str, value: object, *, drop: str | None = None, advances: bool = False) -> None:
         """Does no I/O. It must follow a `get`, because the limits include the values of earlier runs."""
-        text = _encode(name, value)
+        text = _encode_record(name, value)
         with self._lock:
             if drop:
                 self._drop(drop)
             self._forget(name)
             self._check_room(name, _size_of(name, text))
             self._keep(name, text)
-            self._pending[name] = _Change(text, drop=drop, advances=advances)
+            self._pending[name] = Change(name, text, drop=drop, advances=advances)
 
     def flush(self) -> None:
         """Returns when every value that was put is as durable as it can be."""
@@ -165,7 +160,7 @@ class SavedValues(Values):
     def put_page(self, name: str, text: bytes) -> None:
         """A page counts toward no limit, and only `get_page` reads it."""
         with self._lock:
-            self._pending[name] = _Change(text, is_page=True)
+            self._pending[name] = Change(name, text, "pages")
 
     def flush(self) -> None:
         with self._request_lock:
@@ -207,7 +202,7 @@ class SavedValues(Values):
         with self._lock:
             if self._pending.keys() <= {PROGRESS}:
                 return []
-            return [_body_of(changes, number) for number, changes in enumerate(_split(self._pending), self._saves + 1)]
+            return [body_of(it, number) for number, it in enumerate(split(self._pending.values()), self._saves + 1)]
 
     def set_progress(self, value: object) -> None:
         text = _encode(PROGRESS, value)
@@ -244,8 +239,15 @@ class SavedValues(Values):
             self._add(self._read(name=name)["values"])
             self._asked.add(name)
         else:
-            self._add(self._read()["values"])
-            self._has_all = True
+            self._read_all()
+
+    def _read_all(self) -> None:
+        """The newest page comes first."""
+        page: dict[str, Any] = {"partial": True, "before": None}
+        while page["partial"]:
+            page = self._read(max_bytes=_READ_PAGE_BYTES, before=page["before"])
+            self._add(page["values"])
+        self._has_all = True
 
     def _read(self, **query: object) -> dict[str, Any]:
         job_id, group = self._execution.fields["id"], self._execution.message.group
@@ -263,15 +265,17 @@ class SavedValues(Values):
 
     def _flush(self) -> None:
         with self._lock:
-            taken = dict(self._pending)
-        for changes in _split(taken):
+            taken = list(self._pending.values())
+        for changes in split(taken):
             # With the number, a request that the network has delayed cannot replace a later value.
             self._saves += 1
-            self._save(_body_of(changes, self._saves))
-            if any(it.advances for it in changes.values()):
+            self._save(body_of(changes, self._saves))
+            if any(it.advances for it in changes):
                 self._execution.advance()
             with self._lock:
-                self._pending = {name: it for name, it in self._pending.items() if changes.get(name) is not it}
+                for it in changes:
+                    if self._pending.get(it.name) is it:
+                        del self._pending[it.name]
 
     def _save(self, body: bytes) -> None:
         job = self._execution.message
@@ -291,7 +295,7 @@ class SavedValues(Values):
     def _release_progress(self) -> None:
         """A run that is still skipping saved steps repeats old values, which would move the progress back."""
         if self._kept_progress and (self._is_closed or (self._has_newest and not self._unreached)):
-            self._pending[PROGRESS], self._kept_progress = _Change(self._kept_progress), None
+            self._pending[PROGRESS], self._kept_progress = Change(PROGRESS, self._kept_progress), None
             self._schedule_progress()
 
     def _schedule_progress(self) -> None:
@@ -321,12 +325,8 @@ class SavedValues(Values):
 
 
 def with_extra(record: dict[str, Any], **fields: object) -> dict[str, Any]:
-    """Adds what only serves a check, unless the step's value leaves no room for it."""
-    # The save itself refuses a value without a JSON form.
-    with suppress(TypeError, ValueError, RecursionError):
-        if len(encode_json(record | fields).encode()) <= VALUE_BYTES_MAX:
-            return record | fields
-    return record
+    """Adds what only serves a check, unless that would take up the room around the step's value."""
+    return record | fields if len(encode_json(fields).encode(errors="replace")) <= _EXTRA_BYTES_MAX else record
 
 
 def _children_record(ids: list[str], digest: str | None) -> dict[str, Any]:
@@ -334,45 +334,27 @@ def _children_record(ids: list[str], digest: str | None) -> dict[str, Any]:
     return {"$step": "children", "ids": ids} | ({"digest": digest} if digest else {})
 
 
-def _encode(name: str, value: object) -> bytes:
+def _encode_record(name: str, record: object) -> bytes:
+    """Only the application's value counts toward its limit, so that an overlap with other steps cannot exceed it."""
+    if not (isinstance(record, dict) and "$step" in record):
+        return _encode(name, record)
+
+    with suppress(Reject):
+        return _encode(name, record)
+    for field in record.keys() & _VALUE_FIELDS:
+        _encode(name, record[field])
+    return _encode(name, record, RECORD_BYTES_MAX)
+
+
+def _encode(name: str, value: object, limit: int = VALUE_BYTES_MAX) -> bytes:
     try:
         text = encode_json(value).encode()
     except (TypeError, ValueError, RecursionError) as error:
         raise Reject(f"the value of {name!r} has no JSON form: {error}") from None
-    if len(text) > VALUE_BYTES_MAX:
+    if len(text) > limit:
         raise Reject(f"the value of {name!r} has {len(text)} bytes of JSON, and the limit is {VALUE_BYTES_MAX}")
     return text
 
 
 def _size_of(name: str, text: bytes) -> int:
     return len(name.encode()) + len(text)
-
-
-def _split(changes: Mapping[str, _Change]) -> Iterator[dict[str, _Change]]:
-    """Yields the changes of each request."""
-    part: dict[str, _Change] = {}
-    size = 0
-    for name, change in changes.items():
-        change_size = len(encode_json([name, change.drop]).encode()) + len(change.text)
-        if len(part) == _REQUEST_VALUES_MAX or size + change_size > _REQUEST_BYTES_MAX:
-            yield part
-            part, size = {}, 0
-        part[name] = change
-        size += change_size
-    if part:
-        yield part
-
-
-def _body_of(changes: Mapping[str, _Change], number: int) -> bytes:
-    def join(*, are_pages: bool) -> bytes:
-        chosen = (it for it in changes.items() if it[1].is_page == are_pages)
-        return b",".join(encode_json(name).encode() + b":" + change.text for name, change in chosen)
-
-    members = [b'"values":{%b}' % join(are_pages=False), b'"number":%d' % number]
-    if any(it.advances for it in changes.values()):
-        members.append(b'"advanced":true')
-    if pages := join(are_pages=True):
-        members.append(b'"pages":{%b}' % pages)
-    if drops := [it.drop for it in changes.values() if it.drop]:
-        members.append(b'"drop":%b' % encode_json(drops).encode())
-    return b"{%b}" % b",".join(members)

@@ -1,0 +1,50 @@
+"""Divides the pending changes of a job into requests. There is no I/O here."""
+
+from collections.abc import Iterable, Iterator, Sequence
+from typing import Literal, NamedTuple
+
+from ..._retry import encode_json
+
+_CHANGES_MAX = 500
+"""Each may have a drop, and a request takes 1,000 of both."""
+_BYTES_MAX = (1 << 20) - 1024
+"""Proxies usually allow 1 MiB. A larger change has a request of its own."""
+
+
+class Change(NamedTuple):
+    name: str
+    text: bytes
+    kind: Literal["values", "pages"] = "values"
+    drop: str | None = None
+    """The prefix of the values that are dropped in the same commit."""
+    advances: bool = False
+    """Whether it is the value of a function that has just succeeded, so that the job's attempts start again."""
+
+
+def split(changes: Iterable[Change]) -> Iterator[list[Change]]:
+    """Yields the changes of each request."""
+    batch: list[Change] = []
+    size = 0
+    for change in changes:
+        change_size = len(encode_json([change.name, change.drop]).encode()) + len(change.text)
+        if batch and (len(batch) == _CHANGES_MAX or size + change_size > _BYTES_MAX):
+            yield batch
+            batch, size = [], 0
+        batch.append(change)
+        size += change_size
+    if batch:
+        yield batch
+
+
+def body_of(changes: Sequence[Change], number: int) -> bytes:
+    def join(kind: str) -> bytes:
+        return b",".join(encode_json(it.name).encode() + b":" + it.text for it in changes if it.kind == kind)
+
+    members = [b'"values":{%b}' % join("values"), b'"number":%d' % number]
+    if any(it.advances for it in changes):
+        members.append(b'"advanced":true')
+    if pages := join("pages"):
+        members.append(b'"pages":{%b}' % pages)
+    if drops := [it.drop for it in changes if it.drop]:
+        members.append(b'"drop":%b' % encode_json(drops).encode())
+    return b"{%b}" % b",".join(members)
