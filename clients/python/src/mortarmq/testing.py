@@ -1,9 +1,11 @@
-"""A real broker for tests. With pytest, use the fixtures `mortarmq_broker` and `mortarmq_client`."""
+"""A real broker, and signals for direct calls. pytest has the fixtures `mortarmq_broker` and `mortarmq_client`."""
 
 import json
 import os
 import shutil
 import tempfile
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager
 from pathlib import Path
 from typing import Self
 
@@ -81,3 +83,14 @@ class Broker:
     def _remove(self) -> None:
         self.kill()
         shutil.rmtree(self._directory)
+
+
+@contextmanager
+def signals(values: Mapping[str, object]) -> Iterator[None]:
+    """Gives the tasks that are called directly inside the block these signals. Under `drain`, use `Job.signal`."""
+    # Every run of pytest imports this module, also in projects without tasks.
+    from .tasks._signals import encode_signal
+    from .tasks._steps.inline import supplied_signals
+
+    with supplied_signals.set({**supplied_signals.get(), **{it: encode_signal(it, values[it]) for it in values}}):
+        yield

@@ -44,6 +44,8 @@ class Settlement(NamedTuple):
     """For a postponement, whether all jobs of the task wait for its delay."""
     until: tuple[str, ...] = ()
     """For a postponement, the jobs whose end wakes this one early."""
+    on_signal: bool = False
+    """For a postponement, whether a signal wakes the job early."""
 
 
 ACK = Settlement("ack")

@@ -76,7 +76,7 @@ def settlement_item(attempt: Attempt) -> str:
     if attempt.settlement is ACK:
         return _item(attempt, "ack") + "}"
 
-    action, reason, delay_ms, result, pauses_task, until = attempt.settlement
+    action, reason, delay_ms, result, pauses_task, until, on_signal = attempt.settlement
     item = _item(attempt, action)
     if reason:
         item += f',"{"result_error" if action == "ack" else "reason"}":{encode_json(reason)}'
@@ -88,6 +88,8 @@ def settlement_item(attempt: Attempt) -> str:
         item += ',"pause":true'
     if until:
         item += f',"until":{encode_json(until)}'
+    if on_signal:
+        item += ',"on_signal":true'
     return item + "}"
 
 

@@ -14,7 +14,7 @@ from ..errors import Postpone, Reject, Retry
 from . import step
 from ._runner.execution import current_job
 from .app import App
-from .job import Job, JobFailedError, Progress, ResultUnavailableError
+from .job import Job, JobFailedError, Progress, ResultUnavailableError, SignalResult
 from .listing import DeadJob, ListedJob
 from .middleware import RunningJob, provide
 from .task import AsyncTask, Enqueuer, OutboxEnqueuer, Task
@@ -35,6 +35,7 @@ __all__ = [
     "ResultUnavailableError",
     "Retry",
     "RunningJob",
+    "SignalResult",
     "Task",
     "TaskWorker",
     "current_job",

@@ -127,6 +127,20 @@ def encode_by_type(value: object) -> object:
     return _converter(type(value), "it").encode(value)
 
 
+def encode_nested(value: object) -> object:
+    """As `encode_by_type`, but also for the items of lists and dicts, so that they can be models or dates."""
+    if value is None or isinstance(value, str | int | float):
+        return JSON.encode(value)
+    if isinstance(value, list | tuple):
+        return [encode_nested(it) for it in value]
+    if isinstance(value, Mapping):
+        return JSON.encode({key: encode_nested(it) for key, it in value.items()})
+    try:
+        return converter_of(type(value), "it").encode(value)
+    except TypeError as error:
+        raise ValueError(str(error)) from None
+
+
 def result_converter(function: Callable[..., object], subject: str) -> Converter:
     """For the value of any callable. Without a return annotation that is defined at run time, it must be plain JSON."""
     annotation: Any = Any
@@ -135,7 +149,10 @@ def result_converter(function: Callable[..., object], subject: str) -> Converter
         returns = {"return": annotations_of(target)["return"]}
         holder = SimpleNamespace(__annotations__=returns, __wrapped__=target)
         annotation = _stored_type(typing.get_type_hints(holder, include_extras=True)["return"])
+    return converter_of(annotation, subject)
 
+
+def converter_of(annotation: Any, subject: str) -> Converter:
     try:
         return _cached_converter(annotation)
     except TypeError:

@@ -20,6 +20,7 @@ from ._declaration import declaration_of
 from ._local import LocalWorker
 from ._registry import Registry
 from ._runner.event_loop import EventLoop
+from ._runner.execution import FOREVER_MS
 from ._runner.routines import DeadRoutine, check_tasks
 from ._status import has_ended, read_jobs
 
@@ -34,11 +35,12 @@ _WAITING: tuple[JobFilter, ...] = ("delayed", "retrying")
 
 
 class _Dispatcher(LocalDispatcher):
-    """Notes the jobs that wait for others, and fails when a job does not end."""
+    """Notes the jobs that wait for others or a signal, and fails when a job does not end."""
 
     def __init__(self, registry: Registry) -> None:
         super().__init__(slots=1, grace=0)
         self._waiting_parents = registry.waiting_parents
+        self._waiting_for_signals = registry.waiting_for_signals
         self._runs: Counter[str] = Counter()
         self._repeats: Counter[str] = Counter()
 
@@ -57,6 +59,9 @@ class _Dispatcher(LocalDispatcher):
         self._waiting_parents.pop(parent, None)
         if settlement.until:
             self._waiting_parents[parent] = settlement.until
+        self._waiting_for_signals.discard(attempt.id)
+        if settlement.on_signal and (settlement.delay_ms or 0) > FOREVER_MS / 2:
+            self._waiting_for_signals.add(attempt.id)
         if settlement.action in ("ack", "committed"):
             return
 
@@ -150,7 +155,7 @@ def _receive_until_empty(worker: LocalWorker, registry: Registry, skip_delays: b
         if worker.lanes.receive() or (is_last and _wake_parents(registry)):
             continue
 
-        if skip_delays and (job := _skip_delays(registry.client, tasks)):
+        if skip_delays and (job := _skip_delays(registry, tasks)):
             if (skips := skips + 1) > _SKIPS_MAX:
                 subject = f"{job['topic']}: the job {job['id']}"
                 raise RuntimeError(f"{subject} is still delayed after {_SKIPS_MAX} skips; does it repeat forever?")
@@ -192,12 +197,21 @@ def _wake_parents(registry: Registry) -> bool:
     return bool(over)
 
 
-def _skip_delays(client: Client, tasks: Collection[str]) -> Job | None:
+def _skip_delays(registry: Registry, tasks: Collection[str]) -> Job | None:
     """Makes up to one batch of waiting jobs due, and returns the first."""
+    client, blocked = registry.client, _blocked_by_signals(registry)
     lists = (client.list_jobs(name, state, group=GROUP) for name in tasks for state in _WAITING)
-    jobs = list(itertools.islice(itertools.chain.from_iterable(lists), _BATCH_MAX))
+    jobs = list(itertools.islice((job for it in lists for job in it if job["id"] not in blocked), _BATCH_MAX))
     client.run_now_batch([job["id"] for job in jobs], group=GROUP)
     return jobs[0] if jobs else None
+
+
+def _blocked_by_signals(registry: Registry) -> set[str]:
+    """The jobs that only a signal lets go on, with the parents that wait for them."""
+    blocked, parents = set(registry.waiting_for_signals), list(registry.waiting_parents.items())
+    while more := {job_id for (job_id, _), ids in parents if job_id not in blocked and not blocked.isdisjoint(ids)}:
+        blocked |= more
+    return blocked
 
 
 def _skip_pauses(client: Client, tasks: Collection[str]) -> bool:

@@ -47,6 +47,8 @@ class Registry:
         """The tasks of each runner in this process, which has read their middleware and handlers at its start."""
         self.waiting_parents: dict[tuple[str, str], tuple[str, ...]] = {}
         """The jobs that `drain` has left in a `step.wait`, by id and group, with the ids that they wait for."""
+        self.waiting_for_signals: set[str] = set()
+        """The ids of the jobs that `drain` has left in a `step.wait_for_signal` without a timeout."""
         self._given = client
         self._defaults: dict[tuple[str | None, ...], Client] = {}
         """By the values of the environment variables."""
@@ -119,6 +121,7 @@ class Registry:
             return
 
         self.waiting_parents.clear()
+        self.waiting_for_signals.clear()
         for definition in self.definitions.values():
             definition.forget_topic()
         if previous is not self._given:

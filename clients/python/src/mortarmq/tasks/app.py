@@ -166,11 +166,13 @@ class App:
 
         It runs middleware, hooks and `on_dead` as a worker does, but sets no schedule. Blocking functions run on the
         calling thread. While one waits in `Job.result`, the others run on other threads. A function that ignores its
-        timeout is waited for. A job in `step.wait` continues once its jobs have ended.
+        timeout is waited for. A job in `step.wait` continues once its jobs have ended, and one in
+        `step.wait_for_signal` once it has its signal.
 
         Args:
             skip_delays: Also run delayed jobs and retries, so that a job that always fails ends up dead. This also ends
-                a `step.sleep` and a pause that has a duration, but not the backoff of `on_dead`.
+                a `step.sleep`, the timeout of a signal and a pause that has a duration, but not the backoff of
+                `on_dead`.
             raise_errors: Stop at the first failed attempt, and raise its exception. With `False`, a failure is only
                 logged and stored. `Postpone` is no failure, and `Retry` is one only in the last attempt.
 

@@ -12,6 +12,7 @@ from .._operations.jobs import ENDED
 from ..errors import ForbiddenError
 from . import _django
 from ._registry import Registry
+from ._signals import encode_signal, send_signal
 from ._status import read_progress
 from ._waiting import Steps, Wait, run, run_async
 
@@ -45,6 +46,15 @@ class Progress(NamedTuple):
     """How many jobs of its `step.wait` have ended."""
     total: int
     """How many jobs its latest wait has."""
+
+
+class SignalResult(NamedTuple):
+    """The outcome of `Job.signal`."""
+
+    accepted: bool
+    """Whether the job has this value. That does not mean that it will use it."""
+    value: Any
+    """The first value that was sent under the name, as JSON."""
 
 
 class Job[R]:
@@ -93,6 +103,17 @@ class Job[R]:
         """The job's `step.progress`, and the state of its `step.wait`. Counting needs a grant on the jobs' topics."""
         return self._registry.client._run(self._progress(self._id()))
 
+    def signal(self, name: str, value: object = None) -> SignalResult:
+        """Stores a value for the job's `step.wait_for_signal`, even if the job has not got there yet.
+
+        The first value of a name wins, so a repeat is safe. It can be JSON or any type that an argument can have.
+
+        Raises:
+            JobConflictError: The job is done, canceled or dropped. A dead one keeps the signal for its retry.
+            InvalidRequestError: The value exceeds 1 MiB, or the job has 100 signals that it has not used.
+        """
+        return self._registry.client._run(self._signal(self._id(), name, value))
+
     def cancel(self, *, running: bool = False, children: bool | None = None) -> views.Job:
         """Keeps a waiting job from running.
 
@@ -132,6 +153,9 @@ class Job[R]:
     async def aprogress(self) -> Progress:
         return await self._registry.async_client._run(self._progress(await self._aid()))
 
+    async def asignal(self, name: str, value: object = None) -> SignalResult:
+        return await self._registry.async_client._run(self._signal(await self._aid(), name, value))
+
     async def acancel(self, *, running: bool = False, children: bool | None = None) -> views.Job:
         return await self._registry.async_client.cancel(
             await self._aid(), group=GROUP, running=running, children=children
@@ -156,6 +180,10 @@ class Job[R]:
     def _progress(self, broker_id: str) -> Operation[Progress]:
         body = yield from read_progress(broker_id, GROUP)
         return Progress(body.get("value"), body["ended"], body["total"])
+
+    def _signal(self, broker_id: str, name: str, value: object) -> Operation[SignalResult]:
+        body = yield from send_signal(broker_id, name, encode_signal(name, value))
+        return SignalResult(body["accepted"], body["value"])
 
     def _result(self, limit: float) -> Steps[R]:
         wait = Wait(self._registry.client)

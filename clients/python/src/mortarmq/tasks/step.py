@@ -1,4 +1,4 @@
-"""Steps, with which a job resumes after a failure, sleeps, and waits for other jobs.
+"""Steps, with which a job resumes after a failure, sleeps, and waits for other jobs or a signal.
 
     @app.task
     def publish_album(album: int) -> int:
@@ -24,8 +24,9 @@ from typing import Any, Concatenate, Literal, Protocol, cast, overload
 from .._coroutines import complete
 from .._durations import Duration, milliseconds, seconds
 from ..errors import Postpone, Reject
-from ._codec import JSON, result_converter
+from ._codec import JSON, converter_of, result_converter
 from ._runner.execution import current_execution
+from ._signals import check_signal_name
 from ._steps import children
 from ._steps import loop as loops
 from ._steps import run as runs
@@ -49,6 +50,7 @@ __all__ = [
     "asleep_until",
     "astart",
     "await_",
+    "await_for_signal",
     "done",
     "load",
     "loop",
@@ -60,6 +62,7 @@ __all__ = [
     "sleep_until",
     "start",
     "wait",
+    "wait_for_signal",
 ]
 
 
@@ -203,6 +206,29 @@ async def await_(name: str, jobs: Any, *, timeout: Duration | None = None, retur
     return (await _wait(_async(name), jobs, timeout, return_exceptions)).unwrap()
 
 
+@overload
+def wait_for_signal[T](name: str, signal: str, type: type[T], *, timeout: Duration | None = None) -> T: ...
+@overload
+def wait_for_signal(name: str, signal: str, type: object = Any, *, timeout: Duration | None = None) -> Any: ...
+def wait_for_signal(name: str, signal: str, type: object = Any, *, timeout: Duration | None = None) -> Any:
+    """Postpones the job until `Job.signal` has sent this signal, however early, and returns its value.
+
+    Args:
+        type: Converts the value, as an annotation does an argument. A value that does not fit raises `Reject`.
+        timeout: Seconds from the first run that gets here, after which this raises `TimeoutError`. If that ends the
+            attempt, the next one looks for the signal again.
+    """
+    return complete(_wait_for_signal(_blocking(name), signal, type, timeout)).unwrap()
+
+
+@overload
+async def await_for_signal[T](name: str, signal: str, type: type[T], *, timeout: Duration | None = None) -> T: ...
+@overload
+async def await_for_signal(name: str, signal: str, type: object = Any, *, timeout: Duration | None = None) -> Any: ...
+async def await_for_signal(name: str, signal: str, type: object = Any, *, timeout: Duration | None = None) -> Any:
+    return (await _wait_for_signal(_async(name), signal, type, timeout)).unwrap()
+
+
 def loop[State, R](name: str, function: Callable[[State], State | Done[R]], state: State) -> R:
     """Calls the function once per round with a JSON state. It returns the next state, or `done(value)` to end the loop.
 
@@ -294,6 +320,25 @@ async def _wait(step: OpenStep, jobs: Any, timeout: Duration | None, return_exce
                 it.children.pop(job, None)
     error = None if return_exceptions else next((it for it in results if isinstance(it, Exception)), None)
     return Ending(results[0] if isinstance(jobs, Job) else results, error)
+
+
+async def _wait_for_signal(step: OpenStep, signal: str, annotation: object, timeout: Duration | None) -> Ending:
+    if isinstance(annotation, int | float | timedelta):
+        raise TypeError(f"type must be a type, not {annotation!r}; for a time, pass `timeout=`")
+    converter = converter_of(annotation, f"the signal {signal!r}")
+    timeout_ms = None if timeout is None else _delay_ms("timeout", timeout)
+    async with step:
+        try:
+            check_signal_name(signal)
+        except ValueError as problem:
+            raise Reject(str(problem)) from None
+
+        if (ending := await step.steps.wait_for_signal(step, signal, timeout_ms)).error is not None:
+            return ending
+        try:
+            return Ending(converter.decode(ending.value))
+        except ValueError as problem:
+            raise Reject(f"the signal {signal!r} does not fit the type of the wait {step.name!r}: {problem}") from None
 
 
 async def _save(step: OpenStep, value: object) -> None:

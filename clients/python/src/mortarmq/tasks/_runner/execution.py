@@ -38,6 +38,8 @@ if TYPE_CHECKING:
 
 _INTERRUPT_DELAY = 0.5
 """A function that checks `lease_lost` has this time to stop in its own way, before it is interrupted by force."""
+FOREVER_MS = 10 * 365 * 86_400_000
+"""The delay of a wait without a timeout, which the broker ends."""
 
 
 class JobInterrupted(BaseException):
@@ -50,16 +52,18 @@ class Suspension(BaseException):
     Args:
         wake_at_ms: By the wall clock. `None` releases the job.
         until: The jobs whose end wakes it early.
+        on_signal: Whether a signal wakes it early.
     """
 
-    def __init__(self, wake_at_ms: int | None, until: tuple[str, ...] = ()) -> None:
-        super().__init__(wake_at_ms, until)
+    def __init__(self, wake_at_ms: int | None, until: tuple[str, ...] = (), on_signal: bool = False) -> None:
+        super().__init__(wake_at_ms, until, on_signal)
 
     def settlement(self) -> Settlement:
-        wake_at_ms, until = self.args
+        wake_at_ms, until, on_signal = self.args
         if wake_at_ms is None:
             return Settlement("release")
-        return Settlement("postpone", delay_ms=max(wake_at_ms - time.time_ns() // 1_000_000, 1), until=until)
+        delay_ms = max(wake_at_ms - time.time_ns() // 1_000_000, 1)
+        return Settlement("postpone", delay_ms=delay_ms, until=until, on_signal=on_signal)
 
 
 class GracePeriod(NamedTuple):

@@ -10,28 +10,27 @@ from typing import TYPE_CHECKING, Any
 from ..._dispatcher.protocol import WAITING_FOR
 from ...errors import Reject
 from .._failure import summarize
-from .._runner.execution import Execution, Suspension
+from .._runner.execution import FOREVER_MS, Execution, Suspension
 from .._runner.step_requests import confirm_lease, may_lack_lease, perform
+from .._signals import read_signal
 from .._status import has_ended, read_jobs, read_progress
 from ..job import Job, JobFailedError, ResultUnavailableError
-from .base import Payload, Steps, now_ms
+from .base import Payload, Steps, now_ms, signal_timeout, used_signal
 from .cancels import saving_cancel, wait_for_cancel
 from .children import JOBS_MAX
 from .errors import cannot_restore, explicit_causes
 from .lineage import child_options
-from .open_step import OpenStep, Round
+from .open_step import Ending, OpenStep, Round
 from .outcomes import Outcome, get_outcomes, hidden_name, outcome_of, put_outcomes, result_of
-from .saved import MISSING, SavedValues
+from .saved import MISSING, SavedValues, received_signal
 
 if TYPE_CHECKING:
     from ..task import Enqueuer
 
-_FOREVER_MS = 10 * 365 * 86_400_000
-"""The delay of a wait without a timeout, which the broker ends."""
 _MOVE_DELAY_MS = 500
 """The time after which a start is repeated, if the topic of its children is moving to that of their parent."""
 _RACE_CHECK_INTERVAL_MS = 1000
-"""How often a wait reads its jobs while other steps keep its own job running."""
+"""How often a wait reads its jobs or its signal while other steps keep its own job running."""
 _GRACE_USED = 0.8
 """The part of the grace period in which steps still begin. A suspension may roll back a transaction that is unseen."""
 
@@ -105,6 +104,31 @@ class AttemptSteps(Steps):
         else:
             self.saved_errors |= errors
         return results
+
+    async def wait_for_signal(self, step: OpenStep, signal: str, timeout_ms: int | None) -> Ending:
+        name = step.name
+        earlier = self.tagged(name, await step.read(name), "signal")
+        if earlier is not MISSING and earlier.get("signal", signal) != signal:
+            problem = f"the wait {name!r} was saved for the signal {earlier['signal']!r}, not {signal!r}"
+            raise Reject(f"{problem}; give the new step a new name")
+
+        until_ms = None if timeout_ms is None else now_ms() + timeout_ms
+        if earlier is not MISSING and (until_ms := earlier.get("until")) and self._execution.host.skips_sleeps:
+            until_ms = min(until_ms, now_ms())
+        waiting = {"$step": "signal", "signal": signal, "until": until_ms}
+        if (saved := await step.find("signal", open_record=waiting)) is MISSING:
+            if earlier is MISSING and not step.overtaken:
+                self.put(name, waiting)
+            return await self._await_signal(step, waiting)
+
+        if saved["$step"] == "canceled":
+            await wait_for_cancel(step, saved["ms"])
+        await step.replay(saved)
+        if "value" in saved:
+            return Ending(saved["value"])
+        error = signal_timeout(signal)
+        self.saved_errors[id(error)] = (name, error)
+        return Ending(error=error)
 
     def conclude(self, error: BaseException | None) -> None:
         super().conclude(error)
@@ -197,8 +221,46 @@ class AttemptSteps(Steps):
                 return False
 
         if any(it is not step and not it.has_lost_race() for it in self._pauses.copy()):
-            raise Reject(f"{step.name!r}: a job cannot have two sleeps or waits at once; wait for all jobs in one")
+            remedy = "wait for all jobs in one, and limit a wait with its own `timeout`"
+            raise Reject(f"{step.name!r}: a job cannot have two sleeps or waits at once; {remedy}")
         return True
+
+    async def _await_signal(self, step: OpenStep, waiting: dict[str, Any]) -> Ending:
+        signal, until_ms = waiting["signal"], waiting["until"] or now_ms() + FOREVER_MS
+        with saving_cancel(step):
+            while True:
+                # The clock is read first, so that a signal from before the deadline is always found.
+                is_over = now_ms() >= until_ms
+                if (value := await step.offload(self._read_signal, step, signal)) is not MISSING or is_over:
+                    break
+                look_at = min(until_ms, now_ms() + _RACE_CHECK_INTERVAL_MS)
+                await self._pause(step, Suspension(until_ms, on_signal=True), look_at)
+            await self.order.place(step, None, has_failed=True)
+            await self.order.take_turn(step)
+
+        if value is not MISSING:
+            # Nothing is awaited from here on, so a wait that is canceled leaves its signal unused.
+            self.put_before_next_step(step.name, step.ordered(waiting | {"value": value}))
+            return Ending(value)
+
+        error = signal_timeout(signal)
+
+        def put() -> None:
+            self.put(step.name, step.ordered(waiting | {"timed_out": True}))
+            self.saved_errors[id(error)] = (step.name, error)
+
+        self.save_later(step.name, put, error)
+        return Ending(error=error)
+
+    def _read_signal(self, step: OpenStep, signal: str) -> Any:
+        """Returns its value, or `MISSING`."""
+        job_id, group = self._execution.fields["id"], self._execution.message.group
+        if not (found := perform(self._execution, partial(read_signal, job_id, group, signal), self._client)):
+            return MISSING
+
+        if (user := found["used_by"]) and received_signal(self.values.get(user)) != signal:
+            raise used_signal(step, signal)
+        return found["value"]
 
     async def _await_outcomes(self, step: OpenStep, ids: list[str], timeout_ms: int | None) -> list[Outcome]:
         while isinstance(outcomes := await step.offload(self._read_outcomes, step, ids, timeout_ms), Suspension):
@@ -215,7 +277,7 @@ class AttemptSteps(Steps):
             # A retry from a step hides the later saves, so this order never leaves `since` without a list.
             values.put(WAITING_FOR, listed := given)
             values.put(since_name, since := now)
-        suspension = partial(Suspension, now + _FOREVER_MS if timeout_ms is None else since + timeout_ms)
+        suspension = partial(Suspension, now + FOREVER_MS if timeout_ms is None else since + timeout_ms)
         is_over = timeout_ms is not None and now >= since + timeout_ms
 
         # A status has the job's result, so those of many jobs are read only once all have ended.

@@ -2,7 +2,6 @@
 
 import asyncio
 import functools
-import re
 import threading
 import time
 from abc import ABC, abstractmethod
@@ -15,12 +14,13 @@ from ..._dispatcher.protocol import PROGRESS, WAITING_FOR
 from ..._handlers.checks import is_in_idempotent_call
 from ...errors import Reject
 from .._runner.execution import Suspension
+from .._signals import CONTROLS, NAME_BYTES_MAX
 from ..job import Job
 from .branches import Origin
 from .captures import Captures
 from .cursors import Cursors
 from .errors import explicit_causes
-from .open_step import POLL_INTERVAL, AsyncStep, OpenStep, Round, inside_run
+from .open_step import POLL_INTERVAL, AsyncStep, Ending, OpenStep, Round, inside_run
 from .order import Order
 from .reads import Reads
 from .saved import MISSING, Values
@@ -32,14 +32,13 @@ if TYPE_CHECKING:
 
 type Payload = dict[str, object]
 
-_NAME_BYTES_MAX = 200
-_CONTROLS = re.compile(r"[\x00-\x1f\x7f-\x9f]")
 _THREADS_MAX = 16
 _SAVED_KINDS = {
     "run": ("value", "error", "canceled", "open"),
     "children": ("children", "error"),
     "sleep": ("sleep", "canceled"),
     "wait": ("wait", "canceled", "open"),
+    "signal": ("signal", "canceled"),
 }
 
 
@@ -282,6 +281,13 @@ class Steps(ABC):
         is_plain = record.keys() == {"$step", "value"} and not (isinstance(value, dict) and "$step" in value)
         self.values.put(name, value if is_plain else record, advances=advances)
 
+    def put_before_next_step(self, name: str, record: dict[str, Any]) -> None:
+        """The record is durable before another step acts, and is also saved if the run ends first."""
+        with self._lock:
+            self.put(name, record)
+            self._passed += 1
+            self.values.flushes_at_close = True
+
     def check_lease(self) -> None:  # noqa: B027
         """Raises if the job was told to stop."""
 
@@ -315,6 +321,20 @@ class Steps(ABC):
     async def wait(self, step: OpenStep, jobs: Sequence[Job[Any]], timeout_ms: int | None) -> list[object]:
         """Returns the result or the error of each job."""
 
+    @abstractmethod
+    async def wait_for_signal(self, step: OpenStep, signal: str, timeout_ms: int | None) -> Ending:
+        """Returns the signal's JSON value, or the error of the timeout."""
+
+
+def signal_timeout(signal: str) -> TimeoutError:
+    return TimeoutError(f"the signal {signal!r} has not arrived within the timeout")
+
+
+def used_signal(step: OpenStep, signal: str) -> Reject:
+    """Every round would otherwise get the same value, and the loop would never wait again."""
+    problem = f"the wait {step.name!r} is for the signal {signal!r}, which an earlier round of a loop has used"
+    return Reject(f"{problem}; give each signal its own name, such as message-7")
+
 
 def check_name(step: OpenStep) -> None:
     if step.is_hidden:
@@ -323,10 +343,10 @@ def check_name(step: OpenStep) -> None:
     name = step.own_name
     if name in (PROGRESS, WAITING_FOR) or name.startswith("$"):
         raise Reject(f"the name {name!r} is reserved, as are {PROGRESS}, {WAITING_FOR} and all that start with $")
-    if not name or _CONTROLS.search(name):
+    if not name or CONTROLS.search(name):
         raise Reject(f"{name!r} cannot name a step: it is empty or has a control character")
-    if len(step.name.encode(errors="replace")) > _NAME_BYTES_MAX:
-        raise Reject(f"the name {step.name[:40]!r}... exceeds the limit of {_NAME_BYTES_MAX} bytes")
+    if len(step.name.encode(errors="replace")) > NAME_BYTES_MAX:
+        raise Reject(f"the name {step.name[:40]!r}... exceeds the limit of {NAME_BYTES_MAX} bytes")
 
 
 def now_ms() -> int:

@@ -3,8 +3,8 @@
 import asyncio
 import itertools
 import weakref
-from collections.abc import Callable, Coroutine, Sequence
-from contextvars import ContextVar
+from collections.abc import Callable, Coroutine, Mapping, Sequence
+from contextvars import ContextVar, copy_context
 from typing import TYPE_CHECKING, Any
 
 from ...errors import Reject
@@ -13,9 +13,9 @@ from .._failure import summarize
 from .._registry import Registry
 from .._runner.execution import current_execution
 from ..job import Job, JobFailedError, ResultUnavailableError
-from .base import Payload, Steps
+from .base import Payload, Steps, signal_timeout, used_signal
 from .branches import current_branch, own_branch
-from .open_step import OpenStep
+from .open_step import Ending, OpenStep, Round
 from .outcomes import failure, result_of
 from .saved import Values
 from .transactions import Watch
@@ -25,6 +25,8 @@ if TYPE_CHECKING:
 
 
 direct_call: ContextVar[InlineSteps | None] = ContextVar("mortarmq_direct_call", default=None)
+supplied_signals: ContextVar[Mapping[str, object]] = ContextVar("mortarmq_supplied_signals", default=frozendict())
+"""The JSON values from `mortarmq.testing.signals`."""
 _numbers = itertools.count(1)
 
 
@@ -37,6 +39,8 @@ class InlineSteps(Steps):
         """The job that makes the call. Other jobs inherit this context if the function runs `drain`."""
         self._loop = loop
         self._sleeps: set[OpenStep] = set()
+        self._signal_users: dict[str, Round | None] = {}
+        """The round in which each signal was last used."""
 
     def __enter__(self) -> InlineSteps:
         self._outer = (direct_call.get(), own_branch.get())
@@ -77,6 +81,20 @@ class InlineSteps(Steps):
                 results.append(error)
         return results
 
+    async def wait_for_signal(self, step: OpenStep, signal: str, timeout_ms: int | None) -> Ending:
+        if signal not in supplied_signals.get():
+            await self.sleep(step, 0)
+            if timeout_ms is not None:
+                return Ending(error=signal_timeout(signal))
+            remedy = f"call the task inside `with mortarmq.testing.signals({{{signal!r}: value}}):`"
+            raise RuntimeError(f"a direct call would wait for the signal {signal!r} for ever; {remedy}")
+
+        self.order.stop_replaying(step)
+        if (user := self._signal_users.get(signal)) and user.is_over:
+            raise used_signal(step, signal)
+        self._signal_users[signal] = step.round
+        return Ending(supplied_signals.get()[signal])
+
     def _run_child(self, task: Enqueuer[..., Any], payload: Payload) -> Job[Any]:
         child, job_id = task._definition, f"inline-{next(_numbers)}"
         arguments = child.codec.decode_arguments(payload)
@@ -97,7 +115,7 @@ class InlineSteps(Steps):
     def _await[T](self, coroutine: Coroutine[Any, Any, T]) -> T:
         if self._loop and not is_on_event_loop():
             return asyncio.run_coroutine_threadsafe(coroutine, self._loop).result()
-        return self.threads.submit(asyncio.run, coroutine).result()
+        return self.threads.submit(copy_context().run, asyncio.run, coroutine).result()
 
 
 class _InlineJob(Job[Any]):

@@ -30,6 +30,7 @@ POLL_INTERVAL = 0.005
 _DOZE = 0.05
 _THREAD_START = 0.025
 _LATE_MARGIN = 1.0
+_SIGNAL_RESULTS = ("value", "timed_out")
 
 inside_run: ContextVar[OpenStep | None] = ContextVar("mortarmq_inside_run", default=None)
 """The step whose function is running."""
@@ -135,12 +136,15 @@ class OpenStep:
                 await self.sleep(POLL_INTERVAL)
             await self.steps.keep_unsaved(self)
 
-    async def find(self, kind: str, *, is_last: bool = True, code: object = None) -> Any:
+    async def find(
+        self, kind: str, *, is_last: bool = True, code: object = None, open_record: dict[str, Any] | None = None
+    ) -> Any:
         """Returns the tagged form of what an earlier run has saved, or `MISSING`.
 
         Args:
             is_last: Whether no earlier run can have gone further without saving it.
             code: Identifies its function.
+            open_record: Its saved form while it has no result, if that says more than that it is open.
         """
         saved = self.steps.tagged(self.name, await self.read(self.name), kind)
         earlier = None
@@ -151,8 +155,8 @@ class OpenStep:
         if kind not in ("value", "sleep") and not self.round:
             self.steps.skips.begin(self, code or kind, is_new=saved is MISSING)
         if saved is MISSING:
-            if kind in ("run", "wait"):
-                await self.steps.order.await_result(self, {"$step": "open"}, earlier)
+            if kind in ("run", "wait", "signal"):
+                await self.steps.order.await_result(self, open_record or {"$step": "open"}, earlier)
             if is_last:
                 self.steps.values.catch_up()
             self.steps.order.stop_replaying(self)
@@ -165,7 +169,8 @@ class OpenStep:
         return values.get(name) if values.is_known(name) else await self.offload(values.get, name)
 
     def _has_no_result(self, saved: Any) -> bool:
-        return saved is MISSING or (isinstance(saved, dict) and saved.get("$step") == "open")
+        kind = saved.get("$step") if isinstance(saved, dict) else None
+        return saved is MISSING or kind == "open" or (kind == "signal" and saved.keys().isdisjoint(_SIGNAL_RESULTS))
 
     async def replay(self, saved: dict[str, Any]) -> None:
         """Returns when it is the turn of a saved result."""

@@ -79,7 +79,7 @@ class Values:
             self._forget(name)
             self._check_room(name, _size_of(name, text))
             self._keep(name, text)
-            self._pending[name] = Change(name, text, drop=drop, advances=advances)
+            self._pending[name] = Change(name, text, drop=drop, advances=advances, signal=received_signal(value))
 
     def flush(self) -> None:
         """Returns when every value that was put is as durable as it can be."""
@@ -327,6 +327,11 @@ class SavedValues(Values):
 def with_extra(record: dict[str, Any], **fields: object) -> dict[str, Any]:
     """Adds what only serves a check, unless that would take up the room around the step's value."""
     return record | fields if len(encode_json(fields).encode(errors="replace")) <= _EXTRA_BYTES_MAX else record
+
+
+def received_signal(saved: object) -> str | None:
+    """The name of the signal, if this is the record of a wait that has got it."""
+    return saved["signal"] if isinstance(saved, dict) and saved.get("$step") == "signal" and "value" in saved else None
 
 
 def _children_record(ids: list[str], digest: str | None) -> dict[str, Any]:

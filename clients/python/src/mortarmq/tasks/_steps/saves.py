@@ -6,7 +6,7 @@ from typing import Literal, NamedTuple
 from ..._retry import encode_json
 
 _CHANGES_MAX = 500
-"""Each may have a drop, and a request takes 1,000 of both."""
+"""Each may have a drop or a signal, and a request takes 1,000 of all these."""
 _BYTES_MAX = (1 << 20) - 1024
 """Proxies usually allow 1 MiB. A larger change has a request of its own."""
 
@@ -19,6 +19,8 @@ class Change(NamedTuple):
     """The prefix of the values that are dropped in the same commit."""
     advances: bool = False
     """Whether it is the value of a function that has just succeeded, so that the job's attempts start again."""
+    signal: str | None = None
+    """The signal that it has received, which the same commit marks as used."""
 
 
 def split(changes: Iterable[Change]) -> Iterator[list[Change]]:
@@ -26,7 +28,9 @@ def split(changes: Iterable[Change]) -> Iterator[list[Change]]:
     batch: list[Change] = []
     size = 0
     for change in changes:
-        change_size = len(encode_json([change.name, change.drop]).encode()) + len(change.text)
+        change_size = len(
+            encode_json([change.name, change.drop, change.signal and change.signal + change.name]).encode()
+        ) + len(change.text)
         if batch and (len(batch) == _CHANGES_MAX or size + change_size > _BYTES_MAX):
             yield batch
             batch, size = [], 0
@@ -47,4 +51,6 @@ def body_of(changes: Sequence[Change], number: int) -> bytes:
         members.append(b'"pages":{%b}' % pages)
     if drops := [it.drop for it in changes if it.drop]:
         members.append(b'"drop":%b' % encode_json(drops).encode())
+    if signals := {it.signal: it.name for it in changes if it.signal}:
+        members.append(b'"used_signals":%b' % encode_json(signals).encode())
     return b"{%b}" % b",".join(members)
