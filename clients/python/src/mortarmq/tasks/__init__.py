@@ -14,6 +14,7 @@ from ..errors import Postpone, Reject, Retry
 from . import step
 from ._runner.execution import current_job
 from .app import App
+from .events import JobEvent
 from .job import Job, JobFailedError, Progress, ResultUnavailableError, SignalResult
 from .listing import DeadJob, ListedJob
 from .middleware import RunningJob, provide
@@ -26,6 +27,7 @@ __all__ = [
     "DeadJob",
     "Enqueuer",
     "Job",
+    "JobEvent",
     "JobFailedError",
     "ListedJob",
     "OutboxEnqueuer",

@@ -191,7 +191,7 @@ class Results:
         with self._lock:
             for job_id, outcome in answers.items():
                 for query in list(askers.get(job_id, ())):
-                    if isinstance(outcome, Exception) and _is_outage(outcome):
+                    if isinstance(outcome, Exception) and is_outage(outcome):
                         query.failures += 1
                         if queries is self._waits or query.failures < len(self._nodes.urls):
                             continue
@@ -209,7 +209,7 @@ class Results:
         try:
             answers = answers_of(ids, client._send(_status_request(ids, wait)))
         except Exception as error:
-            if _is_outage(error):
+            if is_outage(error):
                 self._record_outage(error)
             return dict.fromkeys(ids, error)
 
@@ -279,7 +279,7 @@ def _outcome_of(item: Mapping[str, Any]) -> _Outcome:
     return error_of_item(item)
 
 
-def _is_outage(error: Exception) -> bool:
+def is_outage(error: Exception) -> bool:
     if not isinstance(error, MortarMQError) or is_certificate_error(error):
         return False
     return isinstance(error, TRANSIENT) or error._is_stale

@@ -74,6 +74,11 @@ class Wait:
         kind = UnavailableTimeoutError if isinstance(query.outage, UnavailableError) else _UnreachableTimeoutError
         raise kind(f"the state of the job {job_id} is unknown: {problem}") from query.outage
 
+    def give_up_slot(self) -> None:
+        if self._execution:
+            self._has_given_up_slot = True
+            self._execution.begin_wait()
+
     def reclaim_slot(self) -> Steps[None]:
         if self._execution and self._has_given_up_slot and (slot := self._execution.request_slot()):
             try:
@@ -87,8 +92,7 @@ class Wait:
             yield from self._until_done(query.future, min(timeout, _SLOT_KEPT))
             if query.future.done():
                 return
-            self._has_given_up_slot = True
-            self._execution.begin_wait()
+            self.give_up_slot()
             _suggest_step_wait(identify(self._execution.fields)[0])
         elif not self._execution and Wait.warns_outside_jobs and timeout > _WARN_AFTER:
             yield from self._until_done(query.future, _WARN_AFTER)

@@ -2,6 +2,7 @@
 
 import math
 import time
+from collections.abc import AsyncIterator, Iterator
 from typing import Any, NamedTuple, cast
 
 from .. import views
@@ -15,6 +16,7 @@ from ._registry import Registry
 from ._signals import encode_signal, send_signal
 from ._status import read_progress
 from ._waiting import Steps, Wait, run, run_async
+from .events import EventReader, JobEvent
 
 
 class _ResultError(Exception):
@@ -103,6 +105,27 @@ class Job[R]:
         """The job's `step.progress`, and the state of its `step.wait`. Counting needs a grant on the jobs' topics."""
         return self._registry.client._run(self._progress(self._id()))
 
+    def events(self, after: str | None = None) -> Iterator[JobEvent]:
+        """The job's output, progress and states, each once and in order, until its end. It outlasts any outage.
+
+        Inside a job, this gives up the job's slot while it waits, as `result` does.
+
+        Args:
+            after: The id of the last event that the caller has. Without one, the events start at the beginning.
+
+        Raises:
+            NotFoundError: The job is unknown, or its events are no longer retained.
+        """
+        client = self._registry.client
+        reader = EventReader(self._id(), after, client._nodes.timeout)
+        while not reader.has_ended:
+            (wait := Wait(client)).give_up_slot()
+            try:
+                events = client._run(reader.read())
+            finally:
+                run(wait.reclaim_slot())
+            yield from events
+
     def signal(self, name: str, value: object = None) -> SignalResult:
         """Stores a value for the job's `step.wait_for_signal`, even if the job has not got there yet.
 
@@ -152,6 +175,18 @@ class Job[R]:
 
     async def aprogress(self) -> Progress:
         return await self._registry.async_client._run(self._progress(await self._aid()))
+
+    async def aevents(self, after: str | None = None) -> AsyncIterator[JobEvent]:
+        client = self._registry.client
+        reader = EventReader(await self._aid(), after, client._nodes.timeout)
+        while not reader.has_ended:
+            (wait := Wait(client)).give_up_slot()
+            try:
+                events = await self._registry.async_client._run(reader.read())
+            finally:
+                await run_async(wait.reclaim_slot())
+            for event in events:
+                yield event
 
     async def asignal(self, name: str, value: object = None) -> SignalResult:
         return await self._registry.async_client._run(self._signal(await self._aid(), name, value))

@@ -34,7 +34,8 @@ from ._steps.attempt import AttemptSteps
 from ._steps.base import Steps, check_name, now_ms
 from ._steps.inline import direct_call, is_on_event_loop
 from ._steps.loop import Done
-from ._steps.open_step import AsyncStep, Ending, OpenStep
+from ._steps.open_step import AsyncStep, Ending, OpenStep, inside_run
+from ._steps.output import encode_output
 from ._steps.saved import MISSING
 from .job import Job
 from .task import Enqueuer
@@ -52,6 +53,7 @@ __all__ = [
     "await_",
     "await_for_signal",
     "done",
+    "emit",
     "load",
     "loop",
     "map",
@@ -90,7 +92,7 @@ def run[**P, R](name: str, function: Callable[P, R], /, *args: P.args, **kwargs:
 
     The call is repeated if its error ends the attempt, or if its worker fails before the save. An error that the job
     goes past is saved instead. The function may have parameters from `provide`, whose middleware ends before the save.
-    Of the steps, only `save`, `load` and `progress` work inside it.
+    Of the steps, only `save`, `load`, `progress` and `emit` work inside it.
     """
     converter = result_converter(function, f"the step {name!r}")
     call = functools.partial(function, *args, **kwargs)
@@ -278,6 +280,25 @@ def progress(value: object) -> None:
         raise steps.refuse(refusal) from None
 
 
+def emit(value: object) -> None:
+    """Adds a value to the output that `Job.events` yields. It is saved in the background, so it also suits asyncio.
+
+    Call it inside the function of `run`, or anywhere in a job without steps. If that code fails or runs again, readers
+    get a `reset` for its output. The value can be JSON or any type that an argument can have.
+    """
+    execution, step = current_execution.get(), inside_run.get()
+    # A thread or timer may have outlived its step or its job.
+    if (step and step.has_returned) or (execution and execution._has_returned):
+        return
+
+    steps = _current_steps()
+    steps.check_lease()
+    try:
+        steps.emit(step if step and step.steps is steps else None, encode_output(value))
+    except Reject as refusal:
+        raise steps.refuse(refusal) from None
+
+
 def _blocking(name: str) -> OpenStep:
     return OpenStep(_current_steps(blocks=True), name)
 
@@ -364,6 +385,7 @@ async def _load(step: OpenStep, default: object) -> Any:
     step.name = step.own_name
     try:
         check_name(step)
+        step.steps.note_step()
         saved = step.steps.tagged(step.name, await step.read(step.name), "value")
         await step.steps.skips.read(step)
     except Reject as refusal:

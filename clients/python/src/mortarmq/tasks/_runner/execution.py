@@ -77,6 +77,8 @@ class Host:
     """The parts of a runner that the steps of its jobs use."""
 
     client: Client
+    closed: threading.Event
+    """Is set once no job can be settled any more."""
     grace: GracePeriod | None = None
     """Is set once the worker is stopping."""
     skips_sleeps: bool = False

@@ -51,7 +51,8 @@ class Runner:
     ) -> None:
         self._registry = registry
         self._client = registry.client
-        self.host = Host(self._client)
+        self._closed = threading.Event()
+        self.host = Host(self._client, self._closed)
         self._tasks = {task.name: task for task in tasks}
         tracing = tracing_middleware(self._client)
         ordinary = [TaskRoutine(task, tracing + registry.middleware) for task in tasks]
@@ -64,7 +65,6 @@ class Runner:
         self._report = report
         self._fail = fail
         self._context = empty_context()
-        self._closed = threading.Event()
         self.outcomes = Outcomes(self._client, self._closed, fail)
         self.hooks = Hooks(registry, self._context, self._event_loop)
         self._executions: dict[int, Execution] = {}

@@ -15,21 +15,30 @@ from .broker_waits import BrokerWait
 from .execution import Execution
 
 
-def perform[T](execution: Execution, operation: Callable[[], Operation[T]], client: Client) -> T:
-    """Repeats the operation until it succeeds or the attempt is over, so that an outage costs no attempt."""
+def perform[T](
+    execution: Execution, operation: Callable[[], Operation[T]], client: Client, *, outlasts_function: bool = False
+) -> T:
+    """Repeats the operation until it succeeds or the attempt is over, so that an outage costs no attempt.
+
+    Args:
+        outlasts_function: Whether the job's settlement must wait for it, for as long as the worker runs.
+    """
     is_save = False
+
+    def is_over() -> bool:
+        return not execution.is_running() and (not outlasts_function or execution.host.closed.is_set())
 
     def send(request: Request) -> Any:
         nonlocal is_save
         is_save = request.query.get("settle") == "save"
-        request.is_abandoned = lambda: execution.was_stopped or not execution.is_running()
+        request.is_abandoned = lambda: execution.was_stopped or is_over()
         request.outlasts_proxy = request.may_be_too_large = True
         return client._send(request)
 
     def unstored() -> list[Write] | None:
         bodies = execution.steps.values.unsaved() if execution.steps else []
-        if is_save and not bodies:
-            # Progress is saved in the background, while the job runs.
+        if is_save and not bodies and (execution.is_running() or not outlasts_function):
+            # Progress and output are saved in the background, while the job runs.
             return None
         return [(*_lease_request(execution, settle="save"), body) for body in bodies]
 
@@ -39,7 +48,7 @@ def perform[T](execution: Execution, operation: Callable[[], Operation[T]], clie
                 return client._run(operation(), send)
             except TRANSIENT as error:
                 execution.message.check_lease()
-                if not execution.is_running():
+                if is_over():
                     raise
                 execution.log.warning("cannot complete a step, and will keep trying: %s", error.args[0])
                 _pause(execution, min(client._nodes.timeout / 20, 1))

@@ -33,6 +33,9 @@ if TYPE_CHECKING:
 type Payload = dict[str, object]
 
 _THREADS_MAX = 16
+_EMIT_OUTSIDE_STEP = (
+    "a job with steps can emit only inside the function of `step.run`, because every resume repeats the code outside"
+)
 _SAVED_KINDS = {
     "run": ("value", "error", "canceled", "open"),
     "children": ("children", "error"),
@@ -85,6 +88,8 @@ class Steps(ABC):
         """The errors that every later run gets too, by `id`, each with the name of its step."""
         self.longest_call = 0.0
         """The seconds that the slowest function of a step has taken."""
+        self._has_steps = False
+        self._has_emitted_outside = False
         self._unsaved: list[Unsaved] = []
         self._passed = 0
         self._flushed = 0
@@ -129,6 +134,7 @@ class Steps(ABC):
                 problem = f"this run uses the name {name!r} twice"
                 raise Reject(f"{problem}; in a loop, add the index to the name, or use step.loop")
 
+            self.note_step()
             self.check_lease()
             check_no_transaction(name)
             if name not in self._names:
@@ -145,6 +151,33 @@ class Steps(ABC):
             self.open.discard(step)
             self.changes += 1
             self.order.leave(step)
+
+    def note_step(self) -> None:
+        """Precedes every step and every use of a cursor."""
+        with self._lock:
+            self._has_steps = True
+            if self._has_emitted_outside:
+                raise Reject(_EMIT_OUTSIDE_STEP)
+
+    def emit(self, step: OpenStep | None, text: bytes) -> None:
+        """Takes the step whose function is the caller."""
+        with self._lock:
+            if step is None:
+                self._has_emitted_outside = True
+                if self._has_steps:
+                    raise Reject(_EMIT_OUTSIDE_STEP)
+            elif step.has_returned:
+                return
+            else:
+                step.has_output = True
+            self.values.emit(step.name if step else None, text)
+
+    def end_function(self, step: OpenStep, *, has_failed: bool) -> None:
+        with self._lock:
+            step.has_returned = True
+            if step.has_output:
+                self.values.end_output(step.name, is_void=has_failed)
+                step.has_output = not has_failed
 
     def forget(self, ended: Round) -> None:
         """Frees the names of a round, whose steps are about to be dropped."""

@@ -22,8 +22,14 @@ def saving_cancel(step: OpenStep) -> Iterator[None]:
 
 def save_cancel(step: OpenStep, record: dict[str, Any]) -> None:
     """Keeps the record until the function goes past the step."""
+
+    def put() -> None:
+        # The cancellation may have come after the step's function had succeeded.
+        step.steps.end_function(step, has_failed=True)
+        step.steps.put(step.record_name, record)
+
     step.steps.order.give_up_result(step)
-    step.steps.save_later(step.name, lambda: step.steps.put(step.record_name, record), None, is_canceled=True)
+    step.steps.save_later(step.name, put, None, is_canceled=True)
 
 
 async def wait_for_cancel(step: OpenStep, after_ms: int) -> NoReturn:

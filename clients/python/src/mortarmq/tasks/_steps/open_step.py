@@ -106,6 +106,10 @@ class OpenStep:
         """Its saved form for as long as it has no result."""
         self.refusal: Reject | None = None
         """A refusal inside its function."""
+        self.has_output = False
+        """Whether it has emitted a value that no reset has followed."""
+        self.has_returned = False
+        """Whether its function has ended, so that a thread which it has left behind can no longer emit."""
         self._signal: threading.Event | asyncio.Event | None = None
 
     @property

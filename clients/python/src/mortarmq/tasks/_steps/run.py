@@ -145,10 +145,12 @@ async def _call_and_save(
     await steps.confirm_lease(step)
     started_at = time.monotonic()
     token = inside_run.set(step)
+    ending = None
     try:
         ending = await (_call_in_middleware(step, call, provided) if provided else call_function(step, call))
     finally:
         inside_run.reset(token)
+        steps.end_function(step, has_failed=ending is None or ending.error is not None)
     steps.longest_call = max(steps.longest_call, time.monotonic() - started_at)
 
     if step.refusal:

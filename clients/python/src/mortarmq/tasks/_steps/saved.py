@@ -16,7 +16,9 @@ from ...message import Outgoing, encode_batch
 from .._runner.execution import Execution
 from .._runner.step_requests import perform
 from .._status import read_saved
-from .saves import Change, body_of, split
+from .output import Output
+from .saves import Change, bodies_of, body_of, split
+from .streamer import Streamer
 
 if TYPE_CHECKING:
     from ..task import Enqueuer
@@ -87,6 +89,12 @@ class Values:
     def set_progress(self, value: object) -> None:
         _encode(PROGRESS, value)
 
+    def emit(self, step: str | None, text: bytes) -> None:
+        """Adds to the output of a step, or of a job that has none. It does no I/O."""
+
+    def end_output(self, step: str, *, is_void: bool) -> None:
+        """Follows the function of a step that has emitted, and tells readers if that text does not count."""
+
     def _check_room(self, name: str, size: int) -> None:
         if self._size + size > _JOB_BYTES_MAX or self._count >= _NAMES_MAX:
             limit = f"{_NAMES_MAX} names and {_JOB_BYTES_MAX >> 20} MiB"
@@ -130,6 +138,8 @@ class SavedValues(Values):
         self._kept_progress: bytes | None = None
         self._unreached: set[str] = set()
         """The newest saved steps and cursors that the run has yet to get to. Empty once it has got to a new one."""
+        self._output = Output()
+        self._streamer: Streamer | None = None
         self._is_closed = False
 
     def get(self, name: str) -> Any:
@@ -198,11 +208,24 @@ class SavedValues(Values):
         return ids
 
     def unsaved(self) -> list[bytes]:
-        """The bodies of the saves that would store the pending changes, unless those are only the job's progress."""
+        """The bodies of the saves that would store the pending changes, unless those are only progress and output."""
         with self._lock:
             if self._pending.keys() <= {PROGRESS}:
                 return []
-            return [body_of(it, number) for number, it in enumerate(split(self._pending.values()), self._saves + 1)]
+            return list(bodies_of(self._changes(), self._saves + 1, self._output.confirmed))
+
+    def emit(self, step: str | None, text: bytes) -> None:
+        with self._lock:
+            if not self._is_closed:
+                self._output.add(step, text)
+                self._wake_streamer()
+
+    def end_output(self, step: str, *, is_void: bool) -> None:
+        with self._lock:
+            self._output.end(step)
+            if is_void and not self._is_closed:
+                self._output.reset(step)
+                self._wake_streamer()
 
     def set_progress(self, value: object) -> None:
         text = _encode(PROGRESS, value)
@@ -212,11 +235,21 @@ class SavedValues(Values):
             self._schedule_progress()
 
     def close(self) -> None:
-        """Saves the last progress, which includes the jobs of the last wait."""
+        """Saves the last output, and the last progress, which includes the jobs of the last wait."""
         if timer := self._progress_timer:
             timer.cancel()
-        self._is_closed = True
-        self._save_progress()
+        with self._lock:
+            self._is_closed = True
+        if not self._streamer:
+            return self._save_progress()
+
+        self._streamer.close()
+        try:
+            self._save_progress()
+            self._save_output()
+        finally:
+            with self._request_lock, self._lock:
+                self._output.discard()
 
     def _is_dropped(self, name: str) -> bool:
         return name.startswith(tuple(self._dropped))
@@ -227,6 +260,7 @@ class SavedValues(Values):
             newest = self._read(max_bytes=_FIRST_READ_BYTES)
             with self._lock:
                 self._count, self._size = newest["names"], newest["bytes"]
+                self._output.earlier_bytes = newest.get("output_bytes", 0)
                 self._add(newest["values"])
                 self._unreached = {it for it in newest["values"] if not NO_STEP.fullmatch(it)}
                 if newest["partial"] and not self._unreached:
@@ -263,18 +297,23 @@ class SavedValues(Values):
                 if name not in self._texts and not self._is_dropped(name):
                     self._texts[name] = encode_json(value).encode(errors="replace")
 
-    def _flush(self) -> None:
+    def _changes(self) -> list[Change]:
+        """The output comes first, so that a step's is stored no later than its value."""
         with self._lock:
-            taken = list(self._pending.values())
-        for changes in split(taken):
+            return [*self._output.unsent(), *self._pending.values()]
+
+    def _flush(self) -> None:
+        for changes in split(self._changes()):
             # With the number, a request that the network has delayed cannot replace a later value.
             self._saves += 1
-            self._save(body_of(changes, self._saves))
+            self._save(body_of(changes, self._saves, self._output.confirmed))
             if any(it.advances for it in changes):
                 self._execution.advance()
             with self._lock:
                 for it in changes:
-                    if self._pending.get(it.name) is it:
+                    if it.kind == "output":
+                        self._output.confirm_first()
+                    elif self._pending.get(it.name) is it:
                         del self._pending[it.name]
 
     def _save(self, body: bytes) -> None:
@@ -288,9 +327,24 @@ class SavedValues(Values):
 
     def _write[T](self, operation: Callable[[], Operation[T]], client: Client) -> T:
         try:
-            return perform(self._execution, operation, client)
+            return perform(self._execution, operation, client, outlasts_function=self._output.has_unsent)
         except StaleLeaseError:
             self._execution.lose_lease()
+
+    def _wake_streamer(self) -> None:
+        self._streamer = self._streamer or Streamer(self._save_output)
+        self._streamer.wake()
+
+    def _save_output(self) -> bool:
+        try:
+            if self._output.has_unsent:
+                self.flush()
+        except LeaseLostError:
+            return False
+        except MortarMQError as error:
+            self._execution.log.warning("cannot save its output: %s", error.args[0])
+            return False
+        return True
 
     def _release_progress(self) -> None:
         """A run that is still skipping saved steps repeats old values, which would move the progress back."""

@@ -1,0 +1,273 @@
+"""`step.emit` and `Job.events`. tests/clients/workers has the shared cases."""
+
+import asyncio
+import contextvars
+import json
+import threading
+import time
+from contextlib import closing, suppress
+from datetime import date
+
+import httpx
+import pytest
+
+from harness import until
+from mortarmq import Client, NotFoundError
+from mortarmq.tasks import App, JobEvent, Reject, current_job, step
+from mortarmq.tasks._steps import output
+
+
+def stream(job):
+    """The output and its marks, as pairs of a step and a value or type."""
+    events = [it for it in job.events() if it.type in ("output", "reset", "truncated")]
+    return [(it.step, it.value if it.type == "output" else it.type) for it in events]
+
+
+def say(*words):
+    for word in words:
+        step.emit(word)
+
+
+@pytest.fixture
+def proxied(relay, request):
+    """An app whose requests pass `relay.intercept`. Its broker is shared, so the app has the test's name."""
+    relay.intercept = lambda route, forward: forward()
+    with closing(App(Client(relay.url, timeout=1), name=request.node.originalname[:60])) as app:
+        yield app
+
+
+def test_a_reader_follows_a_running_job_and_resumes(app, serve, style):
+    may_end = threading.Event()
+
+    @app.task
+    def job() -> None:
+        say("a", {"on": date(2030, 1, 1)})
+        may_end.wait(20)
+        say("c")
+
+    async def aread(after):
+        try:
+            return [it async for it in handle.aevents(after)]
+        finally:
+            await app.aclose()
+
+    handle = job.enqueue()
+    serve()
+    first = next(it for it in handle.events() if it.type == "output")
+    assert (first, handle.status()["state_name"]) == (JobEvent(first.id, "output", None, "a"), "running")
+
+    may_end.set()
+    rest = list(handle.events(first.id)) if style == "blocking" else asyncio.run(aread(first.id))
+    assert [(it.type, it.value, it.state) for it in rest] == [
+        ("output", {"on": "2030-01-01"}, None),
+        ("output", "c", None),
+        ("end", None, "done"),
+    ]
+
+
+def test_a_step_that_runs_again_is_reset_and_a_saved_one_is_not(app):
+    def draft():
+        say(f"try {current_job().attempt}")
+        if current_job().attempt == 1:
+            raise ValueError
+
+    def give_up():
+        say("in vain")
+        raise KeyError
+
+    @app.task
+    def job() -> None:
+        step.run("intro", say, "hello")
+        with suppress(KeyError):
+            step.run("caught", give_up)
+        step.run("draft", draft)
+
+    handle = job.enqueue()
+    app.drain(skip_delays=True, raise_errors=False)
+    assert stream(handle) == [
+        ("intro", "hello"),
+        ("caught", "in vain"),
+        ("caught", "reset"),
+        ("draft", "try 1"),
+        ("draft", "reset"),
+        ("draft", "try 2"),
+    ]
+
+
+def test_concurrent_steps_keep_their_output_and_a_canceled_one_loses_it(app):
+    async def count(name, limit):
+        for index in range(limit):
+            step.emit(f"{name}{index}")
+            await asyncio.sleep(0.01)
+
+    @app.task
+    async def job() -> None:
+        endless = asyncio.create_task(step.arun("c", count, "c", 10**6))
+        await asyncio.gather(step.arun("a", count, "a", 9), step.arun("b", count, "b", 9))
+        endless.cancel()
+        await step.arun("last", asyncio.sleep, 0)
+
+    handle = job.enqueue()
+    app.drain()
+    by_step = {name: [value for it, value in stream(handle) if it == name] for name in "abc"}
+    assert [by_step[it] for it in "ab"] == [[f"{it}{index}" for index in range(9)] for it in "ab"]
+    assert (by_step["c"][0], by_step["c"][-1], by_step["c"].count("reset")) == ("c0", "reset", 1)
+
+
+def test_the_reset_of_a_round_precedes_its_drop(app):
+    def fail(number):
+        say(number)
+        raise KeyError
+
+    def play(number):
+        with suppress(KeyError):
+            step.run("turn", say if number else fail, number)
+        return step.done() if number else 1
+
+    handle = app.task(lambda: step.loop("game", play, 0), name="job").enqueue()
+    app.drain()
+    first, reset, second = stream(handle)
+    assert (first, reset, second[1]) == (("$game/turn", 0), ("$game/turn", "reset"), 1)
+
+
+@pytest.mark.parametrize(
+    "other",
+    [
+        lambda: step.run("a", int),
+        lambda: step.load("a"),
+        lambda: step.save("a", 1),
+        lambda: step.loop("a", step.done, 1),
+    ],
+    ids=["run", "load", "save", "loop"],
+)
+@pytest.mark.parametrize("order", [1, -1])
+def test_a_job_with_steps_cannot_emit_outside_them(other, order):
+    def job():
+        for call in [other, lambda: step.emit(1)][::order]:
+            with suppress(Reject):
+                call()
+
+    with pytest.raises(Reject, match="can emit only inside"):
+        App().task(job)()
+
+
+@pytest.mark.parametrize(
+    ("value", "text"), [(object(), "no JSON form"), ("x" * 2**20, "the limit is 1048576")], ids=["object", "large"]
+)
+def test_a_direct_call_checks_its_output(value, text):
+    with pytest.raises(Reject, match=text):
+        App().task(lambda: step.emit(value), name="job")()
+
+
+def test_output_after_its_step_or_job_is_dropped(app):
+    contexts = []
+
+    @app.task
+    def job() -> None:
+        step.run("first", lambda: contexts.append(contextvars.copy_context()))
+        step.run("second", lambda: contexts[0].run(say, "late") or say("own"))
+        contexts.append(contextvars.copy_context())
+
+    handle = job.enqueue()
+    app.drain()
+    contexts[1].run(say, "later")
+    assert stream(handle) == [("second", "own")]
+
+
+def test_a_job_has_16_mib_of_output(app):
+    handle = app.task(lambda: say(*["x" * (2**20 - 2)] * 100), name="job").enqueue()
+    app.drain()
+    values = [value for _, value in stream(handle)]
+    assert (values[-1], values.count("truncated"), len(values) in (16, 17)) == ("truncated", 1, True)
+    assert output.Output._unsent_bytes == 0
+
+
+def test_output_that_cannot_be_sent_does_not_fill_the_memory(app, monkeypatch):
+    monkeypatch.setattr(output, "_UNSENT_BYTES_MAX", 100)
+
+    @app.task
+    def job() -> None:
+        step.run("flood", say, "kept", "x" * 100, "dropped")
+        step.run("next", say, "fine")
+
+    handle = job.enqueue()
+    app.drain()
+    assert stream(handle) == [("flood", "kept"), ("flood", "truncated"), ("next", "fine")]
+
+
+def test_a_cancel_stops_a_job_at_its_next_save(app, serve):
+    stopped = threading.Event()
+
+    @app.task(lease=600)
+    def job() -> None:
+        try:
+            while True:
+                say("word")
+                time.sleep(0.01)
+        finally:
+            stopped.set()
+
+    handle = job.enqueue()
+    serve()
+    next(it for it in handle.events() if it.type == "output")
+    handle.cancel(running=True)
+    assert stopped.wait(20)
+    assert list(handle.events())[-1].state == "canceled"
+
+
+def test_saves_are_spaced(proxied, relay):
+    times = []
+    relay.intercept = lambda route, forward: (route == "ack" and times.append(time.monotonic())) or forward()
+
+    @proxied.task
+    def job() -> None:
+        for index in range(300):
+            say(index)
+            time.sleep(0.001)
+
+    handle = job.enqueue()
+    proxied.drain()
+    assert [value for _, value in stream(handle)] == list(range(300))
+    assert 2 <= len(times) <= (times[-1] - times[0]) / 0.05 + 2
+
+
+@pytest.mark.parametrize("is_stored", [False, True])
+def test_the_last_output_outlasts_an_outage(proxied, relay, is_stored):
+    failures = []
+
+    def intercept(route, forward):
+        if route != "ack" or len(failures) == 25:
+            return forward()
+        failures.append(is_stored and forward())
+        return httpx.Response(502)
+
+    @proxied.task
+    def job() -> None:
+        say("a")
+        until(lambda: failures)
+        say("b")
+
+    relay.intercept = intercept
+    handle = job.enqueue()
+    proxied.drain()
+    assert stream(handle) == [(None, "a"), (None, "b")]
+
+
+def test_a_job_that_reads_events_frees_its_slot(app, serve):
+    child = app.task(lambda: say("a", "b"), name="child")
+    parent = app.task(lambda: [value for _, value in stream(child.enqueue())], name="parent")
+    serve(concurrency=1)
+    assert parent.enqueue().result(20) == ["a", "b"]
+
+
+def test_a_reader_outlasts_an_outage_but_not_retention(stub):
+    def page(*ids):
+        return 200, {}, json.dumps({"events": [{"id": it, "type": "state"} for it in ids], "ended": False})
+
+    gone = json.dumps({"error": "not retained", "code": "GONE", "outcome": "refused"})
+    stub.responses = [page("1"), (502, {}, ""), page(), page("2"), (410, {}, gone)]
+    seen = []
+    with closing(App(Client(stub.url))) as app, pytest.raises(NotFoundError, match="Retention"):
+        seen.extend(it.id for it in app.job("a").events())
+    assert seen == ["1", "2"]
+    assert ["after=1" in path for path, _ in stub.requests] == [False, True, True, True, False]
