@@ -30,7 +30,7 @@ from harness import until
 from harness.nodes import token, token_entry
 from mortarmq import ConflictError, Reject, Worker
 from mortarmq.django.db import idempotent
-from mortarmq.tasks import TaskWorker, provide
+from mortarmq.tasks import DirectoryStore, TaskWorker, provide
 from mortarmq.testing import Broker
 
 
@@ -44,6 +44,23 @@ def test_result(tasks, queues):
     assert found.attempts == 1
     assert (found.args, found.kwargs, found.task.priority) == ([6], {"b": 3}, -100)
     assert found.enqueued_at <= found.started_at <= found.finished_at <= datetime.now(UTC) + timedelta(minutes=1)
+
+
+@pytest.mark.parametrize("block", [nullcontext, transaction.atomic])
+def test_signal_output_and_store(tasks, configure, signals, unsent, tmp_path, block):
+    queues, question = configure(store=DirectoryStore(tmp_path), inline_bytes=0), "x" * (2 << 20)
+    with block():
+        result = tasks.ask.enqueue(question)
+        assert all(len(row.message) < 1000 for row in unsent())
+        assert tasks.ask.get_result(result.id).args == [question]
+    queues.drain()
+
+    job = tasks.ask.get_backend().job(result.id)
+    assert job.signal("answer", "yes").accepted
+    queues.drain()
+    result.refresh()
+    assert result.return_value == signals[-1][1]["value"] == f"yes{question}"
+    assert [it.value for it in job.events() if it.type == "output"] == ["xxxxx"]
 
 
 def test_failure(tasks, queues):

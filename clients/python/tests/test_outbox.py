@@ -5,7 +5,7 @@ import json
 import os
 import subprocess
 import uuid
-from contextlib import AsyncExitStack, ExitStack
+from contextlib import AsyncExitStack, ExitStack, closing
 from datetime import UTC, datetime, timedelta
 
 import psycopg
@@ -19,6 +19,7 @@ from sqlalchemy.orm import Session, scoped_session, sessionmaker
 from mortarmq import Client
 from mortarmq.otel import OpenTelemetry
 from mortarmq.postgres import async_enqueue, enqueue, idempotent
+from mortarmq.tasks import App, DirectoryStore
 
 TRACEPARENT = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01"
 # Each library gives some of these characters a meaning.
@@ -100,6 +101,13 @@ def test_job_commits_with_the_transaction(database, app, resize, kind):
     assert due <= run_at < due + timedelta(seconds=30)
     assert app.client.get_topic("resize")["preset"] == "jobs"
     assert app.client.peek("resize") == []
+
+
+def test_row_has_only_the_reference_of_stored_arguments(database, mortarmq_broker, tmp_path):
+    with closing(App(store=DirectoryStore(tmp_path), inline_bytes=0)) as app, database.connect() as db:
+        app.task(lambda text: None, name="mail").options(connection=db).enqueue("secret")
+    ((value,),) = database.select("value")
+    assert (tmp_path / json.loads(value)["$stored"]).read_bytes() == b'{"text":"secret"}'
 
 
 def test_debounced_job_has_its_key_and_delay(database, app):

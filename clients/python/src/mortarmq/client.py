@@ -21,7 +21,6 @@ from ._nodes import Nodes
 from ._operations import Operation, exchanges, jobs
 from ._operations import schedules as scheduling
 from ._retry import Attempts, Request, Result
-from .errors import MortarMQError
 
 if TYPE_CHECKING:
     from .otel import OpenTelemetry
@@ -189,8 +188,8 @@ class Client(_BaseClient[Transport, Latch]):
             request = next(steps)
             while True:
                 try:
-                    body = (send or self._send)(request)
-                except MortarMQError as error:
+                    body = (send or self._send)(request) if isinstance(request, Request) else request()
+                except Exception as error:
                     request = steps.throw(error)
                 else:
                     request = steps.send(body)
@@ -320,8 +319,8 @@ class AsyncClient(_BaseClient[AsyncTransport, asyncio.Event]):
             request = next(steps)
             while True:
                 try:
-                    body = await self._send(request)
-                except MortarMQError as error:
+                    body = await (self._send(request) if isinstance(request, Request) else asyncio.to_thread(request))
+                except Exception as error:
                     request = steps.throw(error)
                 else:
                     request = steps.send(body)

@@ -47,6 +47,12 @@ def echo(value):
     return value
 
 
+@task
+def ask(question):
+    step.run("ask", step.emit, question[:5])
+    return step.wait_for_signal("wait", "answer") + question
+
+
 @task(takes_context=True)
 def describe(context):
     return {"id": context.task_result.id, "attempt": context.attempt}

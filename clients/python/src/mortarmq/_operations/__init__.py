@@ -3,7 +3,7 @@
 import functools
 import math
 import secrets
-from collections.abc import Generator, Iterable, Mapping, Sequence
+from collections.abc import Callable, Generator, Iterable, Mapping, Sequence
 from dataclasses import replace
 from datetime import datetime, timedelta
 from typing import Any, Literal, TypedDict, Unpack, cast
@@ -16,7 +16,8 @@ from ..errors import ConflictError, OutcomeUnknownError, RefusedError
 from ..message import DeadLetter, Delivery, Message, Outgoing, Published, check_str, decode, encode_batch, log
 from .settings import check_existing, encode_settings
 
-type Operation[T] = Generator[Request, Any, T]
+type Operation[T] = Generator[Request | Callable[[], object], Any, T]
+"""It can also yield a function that blocks, which the asyncio client calls on a thread."""
 
 _PAGE_MAX = 1000
 _UNSETTLED: tuple[views.JobStateName, ...] = ("pending", "delayed", "retrying", "running")
@@ -263,6 +264,10 @@ def path(topic: str, *route: str) -> str:
     # Of the parts of a route, only the name that follows "groups" or "schedules" comes from the caller.
     below = "".join(f"/{segment(route[0].removesuffix('s'), name)}" for name in route)
     return f"/topics/{segment('topic', topic)}{below}"
+
+
+def blocking[**P, T](function: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> Operation[T]:
+    return cast(T, (yield functools.partial(function, *args, **kwargs)))
 
 
 def segment(subject: str, name: str) -> str:

@@ -1,7 +1,6 @@
 """Runs one attempt of a Django task, and sends `task_finished` once the broker has stored its outcome."""
 
 import functools
-import json
 import logging
 import os
 import socket
@@ -47,6 +46,8 @@ def run(sender: type, client: Client, result: base.TaskResult[..., Any]) -> obje
     # The worker reports a value that is not JSON, and does not run the task again.
     with suppress(TypeError, ValueError, RecursionError):
         value = _results.to_json(value)
+    # The settlement may have only a reference to it.
+    execution.on_stored = functools.partial(finish, value=value)
     return value
 
 
@@ -85,16 +86,17 @@ def _finish(
     context: Context,
     settlement: Settlement,
     error: BaseException | None = None,
+    value: object = None,
 ) -> None:
     if execution.suspension and settlement.action in ("postpone", "release"):
         return
 
-    _apply(settlement, execution, result)
+    _apply(settlement, execution, result, value)
     summary = str(settlement.reason).partition("\n")[0]
     context.run(announce, sender, result, RuntimeError(summary) if error is None else error)
 
 
-def _apply(settlement: Settlement, execution: Execution, result: base.TaskResult[..., Any]) -> None:
+def _apply(settlement: Settlement, execution: Execution, result: base.TaskResult[..., Any], value: object) -> None:
     job, now = execution.message, _results.to_datetime(time.time())
     # A step that has succeeded makes this attempt the first.
     worker_ids = result.worker_ids[-job.attempt :]
@@ -107,7 +109,7 @@ def _apply(settlement: Settlement, execution: Execution, result: base.TaskResult
         _results.update(result, status=FAILED if is_dead else READY, finished_at=now if is_dead else None)
     else:
         acked = {"id": job.id, "topic": job.topic, "state_name": "done", "result_error": settlement.reason}
-        _results.set_end(result, cast(views.Job, acked | {"result": json.loads(settlement.result or "null")}))
+        _results.set_end(result, cast(views.Job, acked | {"result": value if settlement.result else None}))
         _results.update(result, finished_at=now)
 
 

@@ -24,10 +24,11 @@ from .. import views
 from .._operations.jobs import ENDED
 from .._retry import encode_json
 from ..client import Client
-from ..errors import InvalidRequestError, NotFoundError
+from ..errors import InvalidRequestError, NotFoundError, Reject
 from ..message import Message
 from ..tasks import App, Job, Task, _django, current_job
 from ..tasks._steps.transactions import check_enqueue
+from ..tasks._storage import packed_in
 from ..tasks.task import Enqueuer
 from . import _attempts, _declared, _project, _result_ids, _results, _transactions
 from ._framework import (
@@ -53,7 +54,7 @@ _TASK_OPTIONS = (
     "lease",
 )
 _KEY_OPTIONS = ("fair", "max_leases_per_key", "key_interval", "unique", "debounce")
-_OPTIONS = (*_CLIENT_OPTIONS, *_TASK_OPTIONS, "topic_prefix", "imports", "database")
+_OPTIONS = (*_CLIENT_OPTIONS, *_TASK_OPTIONS, "store", "inline_bytes", "topic_prefix", "imports", "database")
 _DATABASE_OPTION = '`"database": {!r}` in the OPTIONS of TASKS'
 _ENQUEUE_REMEDY = "enqueue it after the commit, or inside Django's `transaction.atomic()` to send it anyway"
 _REMOVED_OPTIONS = ("on_commit", "outbox", "outbox_table")
@@ -86,7 +87,7 @@ def app(alias: str | None = None) -> App:
 
 
 class Backend(BaseTaskBackend):
-    """Stores Django's tasks in MortarMQ. `OPTIONS` takes those of `Client` and `App.task` that suit a whole queue."""
+    """Stores Django's tasks in MortarMQ. `OPTIONS` takes those of `Client`, `App` and `App.task` that suit a queue."""
 
     supports_defer = True
     supports_async_task = True
@@ -138,7 +139,7 @@ class Backend(BaseTaskBackend):
         if connection := _transactions.choose(self._database, _DATABASE_OPTION):
             rows = _django.rows()
             message.id = message.headers[_result_ids.HEADER] = rows.new_id(connection.alias)
-            rows.insert(connection, queue._registry, queue._definition, [message.id], enqueuer._messages([call]))
+            rows.insert(connection, queue._registry, queue._definition, [message.id], enqueuer._rows([call]))
         else:
             check_enqueue(task.module_path, _ENQUEUE_REMEDY)
             message.id = self._app.client._run(enqueuer._enqueue(call)).id
@@ -192,7 +193,8 @@ class Backend(BaseTaskBackend):
         settings = {name: value for name, value in self.options.items() if name in _TASK_OPTIONS}
         settings["max_priority"] = MAX_PRIORITY - MIN_PRIORITY
 
-        app = App(Client(**connection) if connection else None, name=None)
+        store, inline_bytes = self.options.get("store"), self.options.get("inline_bytes")
+        app = App(Client(**connection) if connection else None, name=None, store=store, inline_bytes=inline_bytes)
         app._registry.backend = self.alias
         app._registry.project = _project.Project(self.alias, self.options.get("topic_prefix"), self.queues)
         app._registry.declared_name = app._registry.project.app_name
@@ -236,6 +238,8 @@ class Backend(BaseTaskBackend):
             return None
         if (project := self._app._registry.project) and project.is_foreign(job["topic"], message.headers):
             return None
+        if not self._read_stored_call(message):
+            return None
 
         result = self._result_of(job["topic"], message)
         _results.update(result, id=message.headers.get(_result_ids.HEADER, job["id"]))
@@ -249,11 +253,25 @@ class Backend(BaseTaskBackend):
 
         fields = json.loads(row.message)
         value = encode_json(fields["payload"]).encode()
-        result = self._result_of(topic, Message(value, headers=fields["headers"], priority=fields["priority"]))
+        if not self._read_stored_call(
+            message := Message(value, headers=fields["headers"], priority=fields["priority"])
+        ):
+            return None
+
+        result = self._result_of(topic, message)
         if row.error:
             _results.update(result, status=FAILED)
             _results.set_error(result, f"InvalidRequestError: {row.error}")
         return result
+
+    def _read_stored_call(self, message: Message) -> bool:
+        """Replaces a reference in the message. Returns false if the store has lost the call, which names the task."""
+        try:
+            if packed := packed_in(message.value):
+                message.value = self._app._registry.storage.read(packed)
+        except Reject:
+            return False
+        return True
 
     def _message_of(self, task: base.Task[..., Any], call: Mapping[str, object]) -> Message:
         headers = {_results.ENQUEUED_AT: str(int(time.time() * 1000))}

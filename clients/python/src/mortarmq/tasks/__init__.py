@@ -18,6 +18,7 @@ from .events import JobEvent
 from .job import Job, JobFailedError, Progress, ResultUnavailableError, SignalResult
 from .listing import DeadJob, ListedJob
 from .middleware import RunningJob, provide
+from .store import DirectoryStore, Store
 from .task import AsyncTask, Enqueuer, OutboxEnqueuer, Task
 from .worker import TaskWorker
 
@@ -25,6 +26,7 @@ __all__ = [
     "App",
     "AsyncTask",
     "DeadJob",
+    "DirectoryStore",
     "Enqueuer",
     "Job",
     "JobEvent",
@@ -38,6 +40,7 @@ __all__ = [
     "Retry",
     "RunningJob",
     "SignalResult",
+    "Store",
     "Task",
     "TaskWorker",
     "current_job",

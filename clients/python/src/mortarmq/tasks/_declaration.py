@@ -10,6 +10,7 @@ from .._signatures import signature_of
 from ..message import Outgoing
 from ._definition import Definition
 from ._registry import Registry
+from ._storage import wrap
 
 _SOURCE_BYTES_MAX = 200
 """The broker's limit."""
@@ -72,7 +73,8 @@ def _describe(registry: Registry, task: Definition, *, sets_schedules: bool) -> 
 def _schedule(task: Definition) -> dict[str, object]:
     payload = task.codec.encode_arguments((), task.options.get("cron_arguments", {}))
     key = task.derived_key(payload) or (_SCHEDULE_KEY if task.options.get("ordered") else None)
-    message = Outgoing(payload, key=key, headers=task.headers(key))
+    # The arguments stay out of the store, whose expiry would break the schedule.
+    message = Outgoing(wrap(payload), key=key, headers=task.headers(key))
     return encode_schedule(message, cron=task.options["cron"], time_zone=task.options.get("time_zone", "UTC"))
 
 

@@ -13,6 +13,7 @@ from .._signatures import signature_of
 from ..message import TOPIC_NAME
 from ._codec import Codec
 from ._key import derive_key
+from ._storage import Storage
 from .middleware import provided_parameters
 
 if TYPE_CHECKING:
@@ -62,8 +63,11 @@ _IMPLICATIONS = (
 
 
 class Definition:
-    def __init__(self, function: Callable[..., Any], options: TaskOptions, app_name: str | None) -> None:
+    def __init__(
+        self, function: Callable[..., Any], options: TaskOptions, app_name: str | None, storage: Storage
+    ) -> None:
         self.function = function
+        self.storage = storage
         own_name = options.get("name", getattr(function, "__name__", ""))
         self.name: str = f"{app_name}.{own_name}" if app_name and own_name else own_name
         self.options = options
@@ -77,6 +81,7 @@ class Definition:
         """The settings of its topic that the options name."""
         self.topic_max_priority: int | None = None
         """`None` until this process has seen the topic. Only saves requests, since a topic can be deleted."""
+        self.topic_has_schema = False
         self.project: Project | None = None
         """The app's `Registry.project`."""
         self.has_warned_of_key = False

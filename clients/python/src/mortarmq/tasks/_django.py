@@ -98,7 +98,7 @@ def start_senders() -> None:
 
 def unsent_arguments(registry: Registry, task: Definition) -> list[dict[str, Any]]:
     payloads: Sequence[Mapping[str, object]] = rows().unsent_payloads(registry, task) if _is_installed() else []
-    return [task.codec.decode_arguments(payload) for payload in payloads]
+    return [task.codec.decode_arguments(task.storage.unpack(payload)) for payload in payloads]
 
 
 def drain(run: Callable[[], int]) -> int:

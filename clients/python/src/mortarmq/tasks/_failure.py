@@ -29,13 +29,16 @@ def describe(error: BaseException) -> str:
 
 def summarize(error: BaseException) -> str:
     """One line, in which the type has its module unless it is built in."""
-    kind = type(error)
-    name = f"{kind.__module__}.{kind.__qualname__}".removeprefix("builtins.")
+    name = name_of_type(error)
     try:
         text = escape_controls(" ".join(str(error).splitlines()))
     except BaseException:
         text = "(the exception cannot be printed)"
     return _start_of(f"{name}: {text}" if text else name, _SUMMARY_BYTES_MAX)
+
+
+def name_of_type(error: BaseException) -> str:
+    return f"{type(error).__module__}.{type(error).__qualname__}".removeprefix("builtins.")
 
 
 def escape_controls(line: str) -> str:

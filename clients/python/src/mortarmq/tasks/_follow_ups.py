@@ -14,6 +14,7 @@ from .._retry import encode_json
 from ..client import Client
 from ..message import Outgoing, encode_batch
 from ._definition import Definition
+from ._storage import Blobs
 from ._topic import prepare_for_jobs
 
 _COUNT_MAX = 1000
@@ -23,6 +24,7 @@ _COUNT_MAX = 1000
 class _FollowUp(NamedTuple):
     message: dict[str, Any]
     run_at: datetime | None
+    blobs: Blobs
 
 
 class FollowUps:
@@ -46,7 +48,9 @@ class FollowUps:
 
         # The function may change the arguments after this call.
         copy = json.loads(encode_json(payload).encode())
-        (message,) = encode_batch([Outgoing(copy, **publish_options(options))])
+        blobs: Blobs = {}
+        value = task.storage.pack(copy, options.get("key"), blobs)
+        (message,) = encode_batch([Outgoing(value, **publish_options(options))])
         if outbox.add_span_context:
             message = outbox.add_span_context(message)
 
@@ -57,7 +61,7 @@ class FollowUps:
             if len(self._jobs) >= _COUNT_MAX:
                 raise ValueError(f"{task.name}: a job can have at most {_COUNT_MAX} follow-ups; split its work")
             self.task = task
-            self._jobs.append(_FollowUp(message, options.get("run_at")))
+            self._jobs.append(_FollowUp(message, options.get("run_at"), blobs))
 
     def truncate(self, count: int) -> None:
         """Keeps only the first `count`."""
@@ -67,12 +71,15 @@ class FollowUps:
 
     def messages(self) -> list[dict[str, object]]:
         """Call it just before the commit, from which a delay counts."""
-        return [message | {"delay_ms": _delay_ms(run_at)} if run_at else message for message, run_at in self._jobs]
+        return [message | {"delay_ms": _delay_ms(run_at)} if run_at else message for message, run_at, _ in self._jobs]
 
-    def prepare_topic(self) -> Operation[None]:
+    def blobs(self) -> Blobs:
+        return {path: data for job in self._jobs for path, data in job.blobs.items()}
+
+    def prepare_topic(self, blobs: Blobs | None = None) -> Operation[None]:
         assert self.task is not None
         priority = max(job.message.get("priority", 0) for job in self._jobs)
-        return prepare_for_jobs(self.task, priority)
+        return prepare_for_jobs(self.task, priority, blobs)
 
 
 def publish_options(given: Mapping[str, Any]) -> dict[str, Any]:

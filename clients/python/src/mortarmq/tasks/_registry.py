@@ -10,6 +10,7 @@ from .. import _test_brokers
 from ..client import AsyncClient, Client
 from ._definition import Definition
 from ._results import close_results
+from ._storage import Storage
 from .middleware import Middleware
 
 if TYPE_CHECKING:
@@ -25,8 +26,9 @@ _NEEDS_NAME = (
 
 
 class Registry:
-    def __init__(self, client: Client | None, name: str | None, *, is_local_only: bool) -> None:
+    def __init__(self, client: Client | None, name: str | None, storage: Storage, *, is_local_only: bool) -> None:
         self.name = name
+        self.storage = storage
         self.backend = ""
         """The alias in Django's `TASKS`, if this is the app of a backend."""
         self.declared_name = name

@@ -44,6 +44,11 @@ def send_signal(job_id: str, name: str, value: object) -> Operation[dict[str, An
         raise
 
 
+def read_key(job_id: str) -> Operation[str | None]:
+    body = yield Request("GET", f"/jobs/{segment('job', job_id)}/key", {"group": GROUP}, expected_field="key")
+    return cast(str | None, body["key"])
+
+
 def read_signal(job_id: str, group: str, name: str) -> Operation[dict[str, Any] | None]:
     """Returns its `value`, and the step that it was `used_by`."""
     query = {"group": group, "name": name}

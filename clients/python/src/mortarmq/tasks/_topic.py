@@ -4,11 +4,12 @@ from collections.abc import Callable
 
 from .. import _operations as operations
 from .. import views
-from .._operations import Operation
+from .._operations import Operation, blocking
 from .._operations.settings import check_existing
 from ..errors import ConflictError, ForbiddenError, InvalidRequestError, NotFoundError
 from ..message import log
 from ._definition import Definition
+from ._storage import Blobs
 
 _PRESET: views.Preset = "jobs"
 
@@ -28,21 +29,35 @@ def ensure_topic(task: Definition, priority: int = 0) -> Operation[views.Topic]:
     if priority > (highest := topic.get("max_priority", 0)):
         _check_priorities(task, topic)
 
-    task.topic_max_priority = highest
+    task.topic_max_priority, task.topic_has_schema = highest, bool(topic.get("schema_version"))
     return topic
 
 
-def prepare_for_jobs(task: Definition, priority: int) -> Operation[None]:
-    """Comes before jobs are stored. It sends requests only for the first job that needs them."""
+def prepare_for_jobs(task: Definition, priority: int, blobs: Blobs | None = None) -> Operation[None]:
+    """Precedes jobs, and puts their arguments into the store. Only the first job that needs them sends requests."""
     if task.topic_max_priority is None or priority > task.topic_max_priority:
         if task.project:
             yield from task.project.check_topics([task.name])
         yield from ensure_topic(task, priority)
+    if blobs:
+        yield from check_no_schema(task)
+        yield from blocking(task.storage.put, blobs)
 
 
-def store[T](task: Definition, priority: int, publish: Callable[[], Operation[T]]) -> Operation[T]:
+def check_no_schema(task: Definition) -> Operation[None]:
+    """Precedes a job whose arguments are in the store, because a schema would check only their reference."""
+    if task.topic_has_schema and (yield from ensure_topic(task))["schema_version"]:
+        error = ConflictError(f"the topic {task.name} has a schema, which cannot check arguments that are in a store")
+        error.code = "SCHEMA_REFUSED"
+        error.remedy = f"Keep the arguments within the app's inline_bytes, which is {task.storage.inline_bytes}."
+        raise error
+
+
+def store[T](
+    task: Definition, priority: int, publish: Callable[[], Operation[T]], blobs: Blobs | None = None
+) -> Operation[T]:
     """Also creates the topic again if it has been deleted since this process saw it."""
-    yield from prepare_for_jobs(task, priority)
+    yield from prepare_for_jobs(task, priority, blobs)
     try:
         return (yield from publish())
     except NotFoundError:

@@ -5,8 +5,8 @@ import concurrent.futures
 import math
 import threading
 import time
-from collections.abc import Generator
-from concurrent.futures import Future
+from collections.abc import Callable, Generator
+from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import nullcontext, suppress
 from typing import Any, cast
 
@@ -110,6 +110,15 @@ class Wait:
                 yield future, left
         if self._execution and future.cancelled():
             self._execution.message.check_lease()
+
+
+def on_thread[T](function: Callable[[], T]) -> Steps[T]:
+    thread = ThreadPoolExecutor(1, "mortarmq")
+    future = thread.submit(function)
+    thread.shutdown(wait=False)
+    while not future.done():
+        yield future, math.inf
+    return future.result()
 
 
 def run[T](steps: Steps[T]) -> T:

@@ -11,9 +11,11 @@ from ._checks import check_dead_handler, check_hook
 from ._definition import Definition, TaskOptions
 from ._drain import drain, drain_async
 from ._registry import Registry
+from ._storage import Storage
 from .job import Job
 from .listing import DeadJob
 from .middleware import Middleware, RunningJob
+from .store import AppStore, Store
 from .task import AsyncTask, Task
 
 _NAME = re.compile(r"[A-Za-z0-9_-]+(\.[A-Za-z0-9_-]+)*")
@@ -39,14 +41,25 @@ class App:
         name: Prefixes the names of its tasks, as in `billing.charge`, so that apps can share a cluster. It also lets
             the broker delete the schedule of a task that has left the code. For a broker on another host or with
             credentials it is required. `None` shares the plain names of topics with other programs.
+        store: Takes every argument, result, step value and signal that has more than `inline_bytes` of JSON, up to
+            256 MiB. The broker then gets only a reference. Without a store, each has at most 1 MiB.
+        inline_bytes: By default 65,536. With 0, the broker gets none of these values, and only the types of errors.
     """
 
-    def __init__(self, client: Client | None = None, *, name: str | None | _OMITTED = _OMITTED) -> None:
+    def __init__(
+        self,
+        client: Client | None = None,
+        *,
+        name: str | None | _OMITTED = _OMITTED,
+        store: Store | None = None,
+        inline_bytes: int | None = None,
+    ) -> None:
         if not isinstance(client, Client | None):
             raise TypeError(f"App takes a Client, also for asyncio, not {type(client).__name__}: App(Client(url))")
         if name is not None and name is not _OMITTED:
             _check_name(name)
-        self._registry = Registry(client, None if name is _OMITTED else name, is_local_only=name is _OMITTED)
+        prefix = None if name is _OMITTED else name
+        self._registry = Registry(client, prefix, Storage(prefix, store, inline_bytes), is_local_only=name is _OMITTED)
 
     @property
     def name(self) -> str | None:
@@ -57,6 +70,11 @@ class App:
     def client(self) -> Client:
         """The client, for calls such as `app.client.list_jobs(task.name, "dead")`."""
         return self._registry.client
+
+    @property
+    def store(self) -> AppStore:
+        """Its values in its store, as in `app.store.erase(key="42")`."""
+        return AppStore(self._registry.storage)
 
     @overload
     def task[**P, R](  # type: ignore[overload-overlap]
@@ -97,7 +115,7 @@ class App:
         if not callable(function):
             raise TypeError("the options of a task are keywords, as in `@app.task(name=...)`")
 
-        definition = Definition(function, options, self.name)
+        definition = Definition(function, options, self.name, self._registry.storage)
         definition.project = self._registry.project
         if self._registry.definitions.setdefault(definition.name, definition) is not definition:
             raise ValueError(f"the app already has a task named {definition.name}; pass another `name`")

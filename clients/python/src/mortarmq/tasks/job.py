@@ -8,14 +8,17 @@ from typing import Any, NamedTuple, cast
 from .. import views
 from .._dispatcher.protocol import GROUP
 from .._durations import Duration, seconds
-from .._operations import Operation
+from .._operations import Operation, blocking, jobs
 from .._operations.jobs import ENDED
-from ..errors import ForbiddenError
+from .._retry import encode_json
+from ..errors import ForbiddenError, Reject
 from . import _django
+from ._key import canonical
 from ._registry import Registry
-from ._signals import encode_signal, send_signal
+from ._signals import encode_signal, read_key, send_signal
 from ._status import read_progress
-from ._waiting import Steps, Wait, run, run_async
+from ._storage import Blobs, NoStoreError, is_packed
+from ._waiting import Steps, Wait, on_thread, run, run_async
 from .events import EventReader, JobEvent
 
 
@@ -80,7 +83,7 @@ class Job[R]:
 
     def status(self) -> views.Job:
         """Its state, due time, attempts and last error."""
-        return self._registry.client.job(self._id(), group=GROUP)
+        return self._registry.client._run(self._status(self._id()))
 
     def result(self, timeout: Duration | None = None) -> R:
         """Waits until the job has ended, through retries and outages, and returns what its function returned.
@@ -93,7 +96,7 @@ class Job[R]:
             TimeoutError: The job has not ended after `timeout` seconds. It continues. If its state is unknown because
                 of an outage, the error is also an `UnreachableError` or an `UnavailableError`.
             JobFailedError: The job is dead, canceled or dropped.
-            ResultUnavailableError: The result could not be stored, or is no longer retained.
+            ResultUnavailableError: The result could not be stored, is no longer retained, or is missing from the store.
         """
         deadline = time.monotonic() + (limit := _limit(timeout))
         if self._broker_id is None:
@@ -133,7 +136,7 @@ class Job[R]:
 
         Raises:
             JobConflictError: The job is done, canceled or dropped. A dead one keeps the signal for its retry.
-            InvalidRequestError: The value exceeds 1 MiB, or the job has 100 signals that it has not used.
+            InvalidRequestError: The value exceeds its limit, or the job has 100 signals that it has not used.
         """
         return self._registry.client._run(self._signal(self._id(), name, value))
 
@@ -164,7 +167,7 @@ class Job[R]:
         return self._registry.client.retry(self._id(), group=GROUP, from_step=from_step)
 
     async def astatus(self) -> views.Job:
-        return await self._registry.async_client.job(await self._aid(), group=GROUP)
+        return await self._registry.async_client._run(self._status(await self._aid()))
 
     async def aresult(self, timeout: Duration | None = None) -> R:
         deadline = time.monotonic() + (limit := _limit(timeout))
@@ -217,8 +220,33 @@ class Job[R]:
         return Progress(body.get("value"), body["ended"], body["total"])
 
     def _signal(self, broker_id: str, name: str, value: object) -> Operation[SignalResult]:
-        body = yield from send_signal(broker_id, name, encode_signal(name, value))
-        return SignalResult(body["accepted"], body["value"])
+        storage, value = self._registry.storage, encode_signal(name, value)
+        is_inline = value is None or storage.store is None or storage.is_inline(len(encode_json(value).encode()))
+        blobs: Blobs = {}
+        packed = storage.pack(value, None if is_inline else (yield from read_key(broker_id)), blobs)
+        if blobs:
+            yield from blocking(storage.put, blobs)
+
+        body = yield from send_signal(broker_id, name, packed)
+        if body["accepted"]:
+            return SignalResult(True, value)
+        if is_packed(winner := body["value"]):
+            try:
+                winner = yield from blocking(storage.unpack, winner)
+            except (Reject, NoStoreError) as error:
+                text = f"the job {self.id} already has the signal {name!r}, which cannot be read: {error}"
+                raise ResultUnavailableError(text, (yield from jobs.job(broker_id, group=GROUP))) from None
+        # The broker cannot compare a value with a reference.
+        return SignalResult(canonical(winner) == canonical(value), winner)
+
+    def _status(self, broker_id: str) -> Operation[views.Job]:
+        job = yield from jobs.job(broker_id, group=GROUP)
+        if is_packed(job.get("result")):
+            try:
+                job["result"] = yield from blocking(self._registry.storage.unpack, job["result"])
+            except (Reject, NoStoreError) as error:
+                job["result"], job["result_error"] = None, str(error)
+        return job
 
     def _result(self, limit: float) -> Steps[R]:
         wait = Wait(self._registry.client)
@@ -227,7 +255,12 @@ class Job[R]:
         finally:
             yield from wait.reclaim_slot()
 
-        result = stored_result(job)
+        if is_packed(packed := (result := stored_result(job))):
+            try:
+                result = yield from on_thread(lambda: self._registry.storage.unpack(packed))
+            except (Reject, NoStoreError) as error:
+                text = f"the job {job['id']} of {job['topic']} has succeeded, but its result cannot be read: {error}"
+                raise ResultUnavailableError(text, job) from None
         task = self._registry.definitions.get(job["topic"])
         return cast(R, task.codec.decode_result(result) if task else result)
 

@@ -7,12 +7,17 @@ from contextlib import contextmanager
 from typing import Any
 
 from .. import views
-from ..errors import ForbiddenError, NotFoundError
+from .._operations import Operation, blocking
+from ..errors import ForbiddenError, NotFoundError, Reject
 from ._codec import Codec
 from ._definition import Definition
 from ._failure import summarize
 from ._registry import Registry
+from ._storage import NoStoreError, packed_in
 from .job import Job
+
+type Payload = bytes | str
+"""The JSON of a job's arguments, or why that cannot be read."""
 
 UNSEEN_CAUSES = {
     "lease_expired": "its lease expired, as when its worker is killed",
@@ -26,29 +31,25 @@ UNSEEN_CAUSES = {
 class ListedJob[R](Job[R]):
     """A job with its arguments."""
 
-    def __init__(self, view: views.Job, registry: Registry, codec: Codec) -> None:
+    def __init__(self, view: views.Job, registry: Registry, codec: Codec, payload: Payload) -> None:
         if "id" not in view:
             raise ForbiddenError(f"listing the jobs of {view['topic']} needs the grant `read`")
         super().__init__(view["id"], registry)
         self.view = view
         """The job's status when it was listed, with the `message` that holds its key and its arguments as JSON."""
-        self.arguments: dict[str, Any] | None = None
+        self._payload = payload
+
+        arguments, arguments_error = _decode(codec, payload)
+        self.arguments = arguments
         """The arguments by name, as the function gets them, but without defaults."""
-        self.arguments_error: str | None = None
+        self.arguments_error = arguments_error
         """Why `arguments` is `None`."""
-
-        if "message" not in view:
-            self.arguments_error = "the message is unavailable"
-            return
-
-        payload = base64.b64decode(view["message"]["value_base64"])
-        self.arguments, self.arguments_error = _decode(codec, payload)
 
 
 class DeadJob(Job[Any]):
     """A job that has failed for good, as an `on_dead` handler gets it. It stays dead unless `retry` is called."""
 
-    def __init__(self, task: Definition, dead_letter: Mapping[str, Any], payload: bytes, registry: Registry) -> None:
+    def __init__(self, task: Definition, dead_letter: Mapping[str, Any], payload: Payload, registry: Registry) -> None:
         super().__init__(dead_letter["job_id"], registry)
         self.task = task.name
         """The name of its task."""
@@ -65,13 +66,26 @@ class DeadJob(Job[Any]):
         """Why `arguments` is `None`."""
 
 
+def listed[R](view: views.Job, registry: Registry, codec: Codec) -> Operation[ListedJob[R]]:
+    if "message" not in view:
+        return ListedJob(view, registry, codec, "the message is unavailable")
+
+    payload = base64.b64decode(view["message"]["value_base64"])
+    if packed := packed_in(payload):
+        try:
+            payload = yield from blocking(registry.storage.read, packed)
+        except (Reject, NoStoreError) as error:
+            return ListedJob(view, registry, codec, str(error))
+    return ListedJob(view, registry, codec, payload)
+
+
 def arguments_in_order(jobs: Iterable[ListedJob[object]]) -> list[dict[str, Any]]:
     """The arguments of the jobs, in the order of their enqueue. Raises `ValueError` for any that cannot be decoded."""
     by_id = {}
     for job in jobs:
         if job.arguments is None:
             raise ValueError(f"cannot read the arguments of the job {job.id}: {job.arguments_error}")
-        by_id[job.id] = (_enqueue_order(job.view["message"]), job.arguments)
+        by_id[job.id] = (_enqueue_order(job), job.arguments)
     return [arguments for _, arguments in sorted(by_id.values(), key=lambda pair: pair[0])]
 
 
@@ -85,8 +99,10 @@ def allow_missing_topic() -> Iterator[None]:
             raise
 
 
-def _decode(codec: Codec, payload: bytes) -> tuple[dict[str, Any] | None, str | None]:
+def _decode(codec: Codec, payload: Payload) -> tuple[dict[str, Any] | None, str | None]:
     """Returns the arguments or the error, because a job from another version of the application must not be hidden."""
+    if isinstance(payload, str):
+        return None, payload
     try:
         return codec.decode_arguments(json.loads(payload)), None
     except (TypeError, ValueError, RecursionError) as error:
@@ -96,6 +112,6 @@ def _decode(codec: Codec, payload: bytes) -> tuple[dict[str, Any] | None, str | 
         return None, summarize(error)
 
 
-def _enqueue_order(message: views.JobMessage) -> tuple[int, int, bytes]:
+def _enqueue_order(job: ListedJob[object]) -> tuple[int, int, Payload]:
     """The jobs of one commit have no order across partitions, so their payloads give them a repeatable one."""
-    return message["timestamp_ms"], message["commit_index"], base64.b64decode(message["value_base64"])
+    return job.view["message"]["timestamp_ms"], job.view["message"]["commit_index"], job._payload

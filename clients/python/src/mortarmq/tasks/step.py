@@ -12,6 +12,7 @@ steps thus runs again. Steps are found by name, which a run may use once. The fu
 for `async` tasks.
 
 A name has at most 200 bytes, a value 1 MiB, and a job 100,000 names and 64 MiB. Beyond that, a step raises `Reject`.
+A value in the app's store counts only as its reference.
 """
 
 import asyncio
@@ -37,6 +38,7 @@ from ._steps.loop import Done
 from ._steps.open_step import AsyncStep, Ending, OpenStep, inside_run
 from ._steps.output import encode_output
 from ._steps.saved import MISSING
+from ._storage import NoStoreError
 from .job import Job
 from .task import Enqueuer
 
@@ -386,9 +388,9 @@ async def _load(step: OpenStep, default: object) -> Any:
     try:
         check_name(step)
         step.steps.note_step()
-        saved = step.steps.tagged(step.name, await step.read(step.name), "value")
+        saved = await step.unpack(step.steps.tagged(step.name, await step.read(step.name), "value"))
         await step.steps.skips.read(step)
-    except Reject as refusal:
+    except (Reject, NoStoreError) as refusal:
         raise step.steps.refuse(refusal) from None
     step.steps.values.reach(step.name, is_replayed=False)
     if not step.outer:

@@ -24,9 +24,10 @@ from ._runner.execution import current_execution
 from ._steps.inline import call_directly
 from ._steps.open_step import inside_run
 from ._steps.transactions import check_enqueue
+from ._storage import Blobs
 from ._topic import prepare_for_jobs, store
 from .job import Job
-from .listing import DeadJob, ListedJob, allow_missing_topic, arguments_in_order
+from .listing import DeadJob, ListedJob, allow_missing_topic, arguments_in_order, listed
 
 BATCH_MAX = 1000
 """The broker's limit on the messages of one publish."""
@@ -216,8 +217,13 @@ class Enqueuer(Generic[P, R]):  # noqa: UP046
     def _enqueue(self, payload: Mapping[str, object]) -> Operation[Job[R]]:
         task = self._definition
         options = _job_options(task, self._options, payload)
+        blobs: Blobs = {}
+        value = task.storage.pack(payload, options.get("key"), blobs)
         published = yield from store(
-            task, options.get("priority", 0), lambda: operations.publish(task.name, payload, **publish_options(options))
+            task,
+            options.get("priority", 0),
+            lambda: operations.publish(task.name, value, **publish_options(options)),
+            blobs,
         )
         return Job(published.id, self._registry)
 
@@ -227,7 +233,7 @@ class Enqueuer(Generic[P, R]):  # noqa: UP046
             return []
 
         def messages() -> list[Outgoing]:
-            outgoing = self._messages(payloads)
+            outgoing = self._rows(payloads)
             if (key := self._options.get("idempotency_key")) is not None:
                 for index, message in enumerate(outgoing):
                     message.idempotency_key = operations.key_in_batch(key, index) if is_batch else key
@@ -278,13 +284,25 @@ class Enqueuer(Generic[P, R]):  # noqa: UP046
     def _store_all[T](
         self, payloads: Sequence[Mapping[str, object]], send: Callable[[list[Outgoing]], Operation[T]]
     ) -> Operation[T]:
-        messages = self._messages(payloads)
-        return store(self._definition, self._options.get("priority", 0), lambda: send(messages))
+        blobs: Blobs = {}
+        messages = self._messages(payloads, blobs)
+        return store(self._definition, self._options.get("priority", 0), lambda: send(messages), blobs)
 
-    def _messages(self, payloads: Sequence[Mapping[str, object]]) -> list[Outgoing]:
+    def _rows(self, payloads: Sequence[Mapping[str, object]]) -> list[Outgoing]:
+        """The messages for a transaction of Django, whose arguments it puts into the store. It needs no broker."""
+        blobs: Blobs = {}
+        messages = self._messages(payloads, blobs)
+        if blobs:
+            self._definition.storage.put(blobs)
+        return messages
+
+    def _messages(self, payloads: Sequence[Mapping[str, object]], blobs: Blobs) -> list[Outgoing]:
         shared = publish_options(self._options)
         shared.pop("idempotency_key", None)
-        return [Outgoing(payload, **_job_options(self._definition, shared, payload)) for payload in payloads]
+        messages = [Outgoing(payload, **_job_options(self._definition, shared, payload)) for payload in payloads]
+        for message in messages:
+            message.value = self._definition.storage.pack(message.value, message.key, blobs)
+        return messages
 
 
 class OutboxEnqueuer[**P]:
@@ -327,10 +345,13 @@ class OutboxEnqueuer[**P]:
         task = self._definition
         payload = task.codec.encode_arguments(args, kwargs)
         options = _job_options(task, self._options, payload)
-        row = outbox.encode_row(task.name, payload, **publish_options(options))
+        blobs: Blobs = {}
+        row = outbox.encode_row(
+            task.name, task.storage.pack(payload, options.get("key"), blobs), **publish_options(options)
+        )
 
         # The relay creates no topic, so the row would be stuck without one.
-        yield from prepare_for_jobs(task, options.get("priority", 0))
+        yield from prepare_for_jobs(task, options.get("priority", 0), blobs)
         return row
 
 
@@ -346,7 +367,7 @@ class _BaseTask(Enqueuer[P, R]):
         """The task's jobs in one state, with their arguments. It reads a page at a time."""
         with allow_missing_topic():
             for view in self._registry.client.list_jobs(self.name, state, group=GROUP, include_messages=True):
-                yield ListedJob(view, self._registry, self._definition.codec)
+                yield self._registry.client._run(listed(view, self._registry, self._definition.codec))
 
     async def alist_jobs(self, state: views.JobFilter = "pending") -> AsyncIterator[ListedJob[R]]:
         """As `list_jobs`, for `async for`."""
@@ -354,7 +375,7 @@ class _BaseTask(Enqueuer[P, R]):
             async for view in self._registry.async_client.list_jobs(
                 self.name, state, group=GROUP, include_messages=True
             ):
-                yield ListedJob(view, self._registry, self._definition.codec)
+                yield await self._registry.async_client._run(listed(view, self._registry, self._definition.codec))
 
     def enqueued(self) -> list[dict[str, Any]]:
         """For tests: the arguments of the jobs that wait, even for a delay or a retry, in the order of their enqueue.
@@ -382,7 +403,7 @@ class Task(_BaseTask[P, R]):
 
     def __call__(self, /, *args: P.args, **kwargs: P.kwargs) -> R:
         self._definition.check_direct_call(args, kwargs)
-        return cast(R, call_directly(self._definition.function, args, kwargs, is_async=False))
+        return cast(R, call_directly(self._definition, args, kwargs))
 
 
 class AsyncTask(_BaseTask[P, R]):
@@ -390,7 +411,7 @@ class AsyncTask(_BaseTask[P, R]):
 
     def __call__(self, /, *args: P.args, **kwargs: P.kwargs) -> Coroutine[Any, Any, R]:
         self._definition.check_direct_call(args, kwargs)
-        return cast(Coroutine[Any, Any, R], call_directly(self._definition.function, args, kwargs, is_async=True))
+        return cast(Coroutine[Any, Any, R], call_directly(self._definition, args, kwargs))
 
 
 def _job_options(task: Definition, given: Mapping[str, Any], payload: Mapping[str, object]) -> Mapping[str, Any]:

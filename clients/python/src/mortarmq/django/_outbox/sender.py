@@ -25,7 +25,8 @@ from ..._retry import Request
 from ...errors import ConflictError, InvalidRequestError, OutcomeUnknownError, RefusedError, UnavailableError
 from ...message import Published, log
 from ...tasks._status import read_jobs
-from ...tasks._topic import prepare_for_jobs, store
+from ...tasks._storage import is_reference
+from ...tasks._topic import check_no_schema, prepare_for_jobs, store
 from .. import _transactions
 from . import routes
 from .models import SentJob, UnsentJob
@@ -142,6 +143,8 @@ class Sender:
         self._run(route, prepare_for_jobs(route.task, priority))
 
         try:
+            if route.task.topic_has_schema and any(is_reference(_message(row)["payload"]) for row in rows):
+                self._run(route, check_no_schema(route.task))
             published = self._produce(route, rows, priority)
         except RefusedError as error:
             # Without a code, the answer is not a broker's. A proxy's limit on the size still applies to the row.

@@ -15,6 +15,7 @@ from ...message import Publish, encode_batch
 from .._follow_ups import FollowUps
 from .broker_waits import BrokerWait
 from .execution import Execution
+from .step_requests import perform
 
 
 class Committer:
@@ -34,6 +35,11 @@ class Committer:
     def follow_up(self, execution: Execution, ack: Settlement) -> Settlement:
         """Also stores the result of `ack`."""
         follow_ups = execution.follow_ups
+        # The dispatcher may send its copy of the commit at any time, so the arguments must be in the store by then.
+        if blobs := follow_ups.blobs():
+            execution.report_return()
+            perform(execution, lambda: follow_ups.prepare_topic(blobs), self._client, outlasts_function=True)
+
         build = functools.partial(self._follow_up_request, execution, follow_ups, ack)
         return self._commit(execution, build, lambda request: self._client._run(self._store(follow_ups, request)))
 

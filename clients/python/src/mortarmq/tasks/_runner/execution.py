@@ -30,6 +30,7 @@ from ...client import Client
 from ...errors import LeaseLostError
 from ...message import Delivery, Publish, decode_delivery, handled
 from .._follow_ups import FollowUps
+from .._storage import Storage
 from .programs import Programs
 
 if TYPE_CHECKING:
@@ -77,6 +78,7 @@ class Host:
     """The parts of a runner that the steps of its jobs use."""
 
     client: Client
+    storage: Storage
     closed: threading.Event
     """Is set once no job can be settled any more."""
     grace: GracePeriod | None = None
@@ -112,6 +114,8 @@ class Execution:
         """Its message as the broker sent it."""
         self.message = decode_delivery(fields, routine.group)
         self.host = host
+        self.arguments_error: str | None = None
+        """Why the stored arguments of a dead job cannot be read."""
         self.follow_ups = FollowUps(host.client)
         self.steps: AttemptSteps | None = None
         """Is created at its first step."""

@@ -8,16 +8,18 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from contextvars import copy_context
 
-from ..._dispatcher.protocol import ACK, RELEASE, STOPPED, VALUE_BYTES_MAX, Settlement
+from ..._dispatcher.protocol import ACK, RELEASE, STOPPED, VALUE_BYTES_MAX, Action, Settlement
 from ..._durations import milliseconds
 from ..._handlers.checks import OUTAGE_PAUSE, SetupError, is_outage
 from ..._retry import encode_json
 from ...client import Client
 from ...errors import HandlerTimeoutError, Postpone, Reject, Retry
 from ...message import Publish, handled
-from .._failure import describe, summarize
+from .._failure import describe, name_of_type, summarize
+from .._storage import Blobs, StoreError
 from .commit import Committer
 from .execution import Execution, Suspension, current_execution
+from .step_requests import use_store
 
 _COMMITTERS_MAX = 32
 _THREAD_CHECK_INTERVAL = 0.02
@@ -46,7 +48,9 @@ class Outcomes:
             finally:
                 _close_steps(execution)
             self._report_rejection(execution)
-            settlement = self._commit(execution, result) if _has_output(execution, result) else _end(execution, result)
+            settlement = (
+                self._commit(execution, result) if _needs_writes(execution, result) else _end(execution, result)
+            )
         except BaseException as error:
             if is_callers_thread and isinstance(error, KeyboardInterrupt):
                 self._fail(error)
@@ -70,7 +74,7 @@ class Outcomes:
                 if execution.steps:
                     await asyncio.wrap_future(self._commit_threads.submit(_close_steps, execution))
             self._report_rejection(execution)
-            if _has_output(execution, result):
+            if _needs_writes(execution, result):
                 commit = self._commit_threads.submit(copy_context().run, self._commit, execution, result)
                 return await asyncio.wrap_future(commit)
             return _end(execution, result)
@@ -99,8 +103,12 @@ class Outcomes:
         if isinstance(result, Publish):
             return context.run(self._committer.publish, execution, result)
 
-        ack = _ack(execution, result)
-        settlement = context.run(self._committer.follow_up, execution, ack)
+        try:
+            ack = _ack(execution, result)
+            settlement = context.run(self._committer.follow_up, execution, ack) if execution.follow_ups.task else ack
+        except StoreError:
+            # The outage has outlasted the worker.
+            return RELEASE
         return ack._replace(action="committed") if settlement.action == "committed" else settlement
 
     def _failure(self, execution: Execution, error: BaseException) -> Settlement:
@@ -138,9 +146,9 @@ class Outcomes:
                 return RELEASE
             return _postpone(execution, error) if isinstance(error, Postpone) else _charge(execution, error)
         except BaseException:
-            nack = Settlement("nack", summary := summarize(error))
+            nack = Settlement("nack", _reason(execution, error, summarize))
             with suppress(BaseException):
-                execution.log_failure(nack, summary)
+                execution.log_failure(nack, summarize(error))
             return nack
 
 
@@ -149,9 +157,11 @@ def _enter(execution: Execution) -> None:
     current_execution.set(execution)
 
 
-def _has_output(execution: Execution, result: object) -> bool:
+def _needs_writes(execution: Execution, result: object) -> bool:
     """A suspension discards the follow-ups, because the code that has added them runs again."""
-    return (execution.follow_ups.task is not None or isinstance(result, Publish)) and not execution.suspension
+    may_be_stored = result is not None and execution.host.storage.store is not None
+    has_output = execution.follow_ups.task is not None or isinstance(result, Publish)
+    return (may_be_stored or has_output) and not execution.suspension
 
 
 def _close_steps(execution: Execution) -> None:
@@ -172,16 +182,21 @@ def _end(execution: Execution, result: object) -> Settlement:
 
 def _ack(execution: Execution, result: object) -> Settlement:
     """The function has done its work, so a result that cannot be stored must not make it run again."""
+    storage = execution.host.storage
+    blobs: Blobs = {}
     try:
         if (value := execution.routine.encode_result(result)) is None:
             return ACK
-        text = encode_json(value)
+        text = encode_json(storage.pack(value, execution.message.key, blobs))
         if (size := len(text.encode())) > VALUE_BYTES_MAX:
             raise ValueError(f"the result has {size} bytes of JSON, and the limit is {VALUE_BYTES_MAX}")
     except Exception as error:
-        problem = summarize(error)
-        execution.log.error("has run, but has no result: %s", problem)
-        return Settlement("ack", problem)
+        execution.log.error("has run, but has no result: %s", summarize(error))
+        return Settlement("ack", _reason(execution, error, summarize))
+
+    if blobs:
+        execution.report_return()
+        use_store(execution, lambda: storage.put(blobs), outlasts_function=True)
     return Settlement("ack", result=text)
 
 
@@ -195,10 +210,16 @@ def _charge(execution: Execution, error: BaseException) -> Settlement:
     _drop_own_frames(error)
     # A delay of 0 would select the group's backoff.
     delay_ms = max(milliseconds("delay", error.delay), 1) if isinstance(error, Retry) else None
-    settlement = Settlement("dead" if isinstance(error, Reject) else "nack", describe(error), delay_ms)
+    action: Action = "dead" if isinstance(error, Reject) else "nack"
+    settlement = Settlement(action, _reason(execution, error, describe), delay_ms)
 
     execution.log_failure(settlement, summarize(error), None if _is_requested_retry(execution, error) else error)
     return settlement
+
+
+def _reason(execution: Execution, error: BaseException, text_of: Callable[[BaseException], str]) -> str:
+    """For the broker. The text of an error can quote the values that the app keeps out of it."""
+    return text_of(error) if execution.host.storage.inline_bytes else name_of_type(error)
 
 
 def _failure_to_raise(execution: Execution, error: BaseException) -> BaseException | None:

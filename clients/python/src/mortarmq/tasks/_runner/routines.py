@@ -15,11 +15,13 @@ from ...errors import Reject
 from ...message import Publish
 from .._definition import Definition
 from .._registry import Registry
+from .._storage import packed_in
 from ..listing import UNSEEN_CAUSES, DeadJob
 from ..middleware import Middleware, RunningJob, provided_parameters
 from .chain import Chain
 from .conclusions import announcing
 from .execution import Execution, current_job
+from .step_requests import read_own
 
 _LOGGED_MAX = 1024
 
@@ -39,10 +41,14 @@ class TaskRoutine:
 
     def call(self, execution: Execution) -> object:
         self._check_project(execution)
+        if packed := packed_in(execution.message.value):
+            execution.message.value = read_own(execution, packed)
         return self._chain.call(execution)
 
     async def call_async(self, execution: Execution) -> object:
         self._check_project(execution)
+        if packed := packed_in(execution.message.value):
+            execution.message.value = await asyncio.to_thread(read_own, execution, packed)
         return await self._chain.call_async(execution)
 
     def encode_result(self, result: object) -> object:
@@ -85,9 +91,9 @@ class DeadRoutine:
 
     async def call_async(self, execution: Execution) -> None:
         errors: list[BaseException] = []
-        # An announcement blocks.
+        is_blocking = self._announces or packed_in(execution.message.value)
         find = functools.partial(self._handlers_for, execution)
-        for handler in await asyncio.to_thread(find) if self._announces else find():
+        for handler in await asyncio.to_thread(find) if is_blocking else find():
             with _collect_error(execution, errors):
                 if handler.is_async:
                     _check_result(execution, await handler.chain.call_async(execution))
@@ -109,6 +115,11 @@ class DeadRoutine:
 
         if death["reason"] in UNSEEN_CAUSES and execution.message.attempt == 1:
             self._log_death_once(death["job_id"], death["attempts"], death["reason"], execution.fields["id"])
+        if packed := packed_in(execution.message.value):
+            try:
+                execution.message.value = read_own(execution, packed)
+            except Reject as error:
+                execution.arguments_error = str(error)
         return itertools.takewhile(lambda _: execution.suspension is None, self.handlers)
 
 
@@ -117,8 +128,8 @@ class _DeadHandler:
         self, function: Callable[..., object], task: Definition, registry: Registry, tracing: Sequence[Middleware]
     ) -> None:
         def invoke(execution: Execution, provided: Mapping[str, object]) -> object:
-            job = DeadJob(task, execution.fields["dead_letter"], execution.message.value, registry)
-            return function(job, **provided)
+            payload = execution.arguments_error or execution.message.value
+            return function(DeadJob(task, execution.fields["dead_letter"], payload, registry), **provided)
 
         self.is_async = inspect.iscoroutinefunction(function)
         self.chain = Chain(invoke, tracing, provided_parameters(function))

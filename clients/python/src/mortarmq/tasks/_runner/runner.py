@@ -52,7 +52,7 @@ class Runner:
         self._registry = registry
         self._client = registry.client
         self._closed = threading.Event()
-        self.host = Host(self._client, self._closed)
+        self.host = Host(self._client, registry.storage, self._closed)
         self._tasks = {task.name: task for task in tasks}
         tracing = tracing_middleware(self._client)
         ordinary = [TaskRoutine(task, tracing + registry.middleware) for task in tasks]

@@ -1,4 +1,4 @@
-"""The requests of a job's steps. They outlast trouble at the broker, until the job must stop."""
+"""The requests of a job's steps. They outlast trouble at the broker or the store, until the job must stop."""
 
 from collections.abc import Callable
 from concurrent.futures import CancelledError, Future
@@ -7,10 +7,11 @@ from typing import Any
 
 from ..._dispatcher.clock import monotonic
 from ..._dispatcher.protocol import LEASE_ENDS_AT, Write
-from ..._operations import Operation, path
+from ..._operations import Operation, blocking, path
 from ..._retry import TRANSIENT, Request
 from ...client import Client
 from ...errors import StaleLeaseError
+from .._storage import StoreError
 from .broker_waits import BrokerWait
 from .execution import Execution
 
@@ -50,8 +51,19 @@ def perform[T](
                 execution.message.check_lease()
                 if is_over():
                     raise
-                execution.log.warning("cannot complete a step, and will keep trying: %s", error.args[0])
+                work = "use its store" if isinstance(error, StoreError) else "complete a step"
+                execution.log.warning("cannot %s, and will keep trying: %s", work, error.args[0])
                 _pause(execution, min(client._nodes.timeout / 20, 1))
+
+
+def use_store[T](execution: Execution, call: Callable[[], T], *, outlasts_function: bool = False) -> T:
+    return perform(execution, lambda: blocking(call), execution.host.client, outlasts_function=outlasts_function)
+
+
+def read_own(execution: Execution, packed: dict[str, Any]) -> bytes:
+    """The JSON of a packed value, which must belong to the job's key."""
+    storage = execution.host.storage
+    return use_store(execution, lambda: storage.read(packed, storage.prefix_of(execution.message.key)))
 
 
 def may_lack_lease(execution: Execution) -> bool:

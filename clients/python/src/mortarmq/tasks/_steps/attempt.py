@@ -14,6 +14,7 @@ from .._runner.execution import FOREVER_MS, Execution, Suspension
 from .._runner.step_requests import confirm_lease, may_lack_lease, perform
 from .._signals import read_signal
 from .._status import has_ended, read_jobs, read_progress
+from .._storage import is_packed
 from ..job import Job, JobFailedError, ResultUnavailableError
 from .base import Payload, Steps, now_ms, signal_timeout, used_signal
 from .cancels import saving_cancel, wait_for_cancel
@@ -21,7 +22,16 @@ from .children import JOBS_MAX
 from .errors import cannot_restore, explicit_causes
 from .lineage import child_options
 from .open_step import Ending, OpenStep, Round
-from .outcomes import Outcome, get_outcomes, hidden_name, outcome_of, put_outcomes, result_of
+from .outcomes import (
+    Outcome,
+    get_outcomes,
+    hidden_name,
+    outcome_of,
+    put_outcomes,
+    read_results,
+    result_of,
+    without_result,
+)
 from .saved import MISSING, SavedValues, received_signal
 
 if TYPE_CHECKING:
@@ -81,14 +91,26 @@ class AttemptSteps(Steps):
         if (saved := await step.find("wait")) is MISSING:
             with saving_cancel(step):
                 outcomes = await self._await_outcomes(step, ids, timeout_ms)
+                stored = await self._read_results(step, jobs, outcomes)
+                lost = {job_id: it for job_id, it in stored.items() if isinstance(it, Reject)}
+                outcomes = [without_result(it, lost[it["id"]]) if it["id"] in lost else it for it in outcomes]
+                await self.order.place(step, None, has_failed=True)
+                await self.order.take_turn(step)
         elif saved["$step"] == "canceled":
             await wait_for_cancel(step, saved["ms"])
         else:
             outcomes = await step.offload(get_outcomes, self.values, step, saved)
+            stored = await self._read_results(step, jobs, outcomes)
+            # An earlier run has gone on with this result, so an error in its place could change the job's path.
+            if missing := next((it for it in stored.values() if isinstance(it, Reject)), None):
+                raise missing
             await step.replay(saved)
 
         # The function may change the results that it gets, and the jobs can come in another order in each run.
         by_id = {outcome["id"]: outcome for outcome in json.loads(json.dumps(outcomes))}
+        for job_id, value in stored.items():
+            if "value" in by_id[job_id]:
+                by_id[job_id]["value"] = value
         if other := next((job for job in jobs if job._id() not in by_id), None):
             raise Reject(f"the wait {name!r} was saved for other jobs, and has no outcome of {other.id}")
         results = [result_of(by_id[job._id()], job.id, job._registry) for job in jobs]
@@ -260,14 +282,19 @@ class AttemptSteps(Steps):
 
         if (user := found["used_by"]) and received_signal(self.values.get(user)) != signal:
             raise used_signal(step, signal)
-        return found["value"]
+        return self.values.stored.unpack_value(found["value"])
 
     async def _await_outcomes(self, step: OpenStep, ids: list[str], timeout_ms: int | None) -> list[Outcome]:
         while isinstance(outcomes := await step.offload(self._read_outcomes, step, ids, timeout_ms), Suspension):
             await self._pause(step, outcomes, min(outcomes.args[0], now_ms() + _RACE_CHECK_INTERVAL_MS))
-        await self.order.place(step, None, has_failed=True)
-        await self.order.take_turn(step)
         return outcomes
+
+    async def _read_results(
+        self, step: OpenStep, jobs: Sequence[Job[Any]], outcomes: list[Outcome]
+    ) -> dict[str, object]:
+        if not any(is_packed(it.get("value")) for it in outcomes):
+            return {}
+        return await step.offload(read_results, self._execution, {job._id(): job for job in jobs}, outcomes)
 
     def _read_outcomes(self, step: OpenStep, given: list[str], timeout_ms: int | None) -> list[Outcome] | Suspension:
         """Returns a suspension, unless all jobs have ended or the timeout has passed."""

@@ -83,7 +83,7 @@ class Steps(ABC):
         """How often a step has begun or ended."""
         self.is_finishing = False
         """Whether the function has ended, and its open steps are awaited."""
-        self.refusal: Reject | None = None
+        self.refusal: Exception | None = None
         self.saved_errors: dict[int, tuple[str, Exception]] = {}
         """The errors that every later run gets too, by `id`, each with the name of its step."""
         self.longest_call = 0.0
@@ -190,8 +190,8 @@ class Steps(ABC):
             for outer in ended.with_outer()[1:]:
                 outer.names = [it for it in outer.names if not it.startswith(ended.prefix)]
 
-    def refuse(self, refusal: Reject) -> Reject:
-        """Makes the job dead even if the function catches the error, because a later run might not get it."""
+    def refuse[E: Exception](self, refusal: E) -> E:
+        """Ends the attempt even if the function catches the error, because a later run might not get it."""
         self.refusal = self.refusal or refusal
         if (outer := inside_run.get()) and outer.steps is self:
             outer.refusal = refusal
@@ -309,10 +309,7 @@ class Steps(ABC):
         return dict(saved)
 
     def put(self, name: str, record: dict[str, Any], *, advances: bool = False) -> None:
-        """Leaves out the tag of a value that needs none."""
-        value = record.get("value")
-        is_plain = record.keys() == {"$step", "value"} and not (isinstance(value, dict) and "$step" in value)
-        self.values.put(name, value if is_plain else record, advances=advances)
+        self.values.put_record(name, record, advances=advances)
 
     def put_before_next_step(self, name: str, record: dict[str, Any]) -> None:
         """The record is durable before another step acts, and is also saved if the run ends first."""

@@ -141,7 +141,8 @@ def _encode(
     payloads, size = [], 0
     for call in calls:
         payloads.append(task._payload(call, kwargs))
-        if (size := size + len(encode_json(payloads[-1]).encode(errors="replace"))) > _INPUTS_BYTES_MAX:
+        own_size = len(encode_json(payloads[-1]).encode(errors="replace"))
+        if task._definition.storage.is_inline(own_size) and (size := size + own_size) > _INPUTS_BYTES_MAX:
             raise Reject(f"the inputs of the step {name!r} exceed {_INPUTS_BYTES_MAX >> 20} MiB; pass references")
     if inputs is None:
         return payloads, None

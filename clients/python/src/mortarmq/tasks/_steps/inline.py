@@ -3,12 +3,13 @@
 import asyncio
 import itertools
 import weakref
-from collections.abc import Callable, Coroutine, Mapping, Sequence
+from collections.abc import Coroutine, Mapping, Sequence
 from contextvars import ContextVar, copy_context
 from typing import TYPE_CHECKING, Any
 
 from ...errors import Reject
 from .. import _waiting
+from .._definition import Definition
 from .._failure import summarize
 from .._registry import Registry
 from .._runner.execution import current_execution
@@ -18,6 +19,7 @@ from .branches import current_branch, own_branch
 from .open_step import Ending, OpenStep, Round
 from .outcomes import failure, result_of
 from .saved import Values
+from .stored import StoredValues
 from .transactions import Watch
 
 if TYPE_CHECKING:
@@ -33,8 +35,8 @@ _numbers = itertools.count(1)
 class InlineSteps(Steps):
     """Surrounds the call, as a context manager."""
 
-    def __init__(self, function: object, loop: asyncio.AbstractEventLoop | None = None) -> None:
-        super().__init__(Values(), [function])
+    def __init__(self, task: Definition, loop: asyncio.AbstractEventLoop | None = None) -> None:
+        super().__init__(Values(StoredValues(task.storage)), [task.function])
         self.caller = current_execution.get()
         """The job that makes the call. Other jobs inherit this context if the function runs `drain`."""
         self._loop = loop
@@ -102,7 +104,7 @@ class InlineSteps(Steps):
 
         cause = None
         try:
-            result = call_directly(child.function, (), arguments, is_async=child.is_async)
+            result = call_directly(child, (), arguments)
             value = child.codec.encode_result(self._await(result) if child.is_async else result)
             outcome = {"value": value, "topic": child.name}
         except Exception as error:
@@ -133,10 +135,11 @@ class _InlineJob(Job[Any]):
         return self._outcome
 
 
-def call_directly(function: Callable[..., Any], args: Sequence[object], kwargs: Payload, *, is_async: bool) -> Any:
+def call_directly(task: Definition, args: Sequence[object], kwargs: Payload) -> Any:
     """Gives the call steps of its own, even inside a job."""
-    if not is_async:
-        with InlineSteps(function) as steps:
+    function = task.function
+    if not task.is_async:
+        with InlineSteps(task) as steps:
             try:
                 return function(*args, **kwargs)
             finally:
@@ -145,7 +148,7 @@ def call_directly(function: Callable[..., Any], args: Sequence[object], kwargs: 
     coroutine = function(*args, **kwargs)
 
     async def call() -> object:
-        with InlineSteps(function, asyncio.get_running_loop()) as steps:
+        with InlineSteps(task, asyncio.get_running_loop()) as steps:
             try:
                 return await coroutine
             finally:

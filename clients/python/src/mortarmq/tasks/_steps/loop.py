@@ -99,7 +99,7 @@ async def _end(step: OpenStep, this_round: Round, result: object) -> dict[str, A
         steps.values.catch_up()
         if "done" in record:
             steps.order.end_loop(save)
-        steps.values.put(step.name, save.ordered(record), drop=this_round.prefix)
+        steps.values.put_record(step.name, save.ordered(record), drop=this_round.prefix)
         await save.offload(steps.values.flush)
         if "done" in record:
             await steps.order.take_turn(save)

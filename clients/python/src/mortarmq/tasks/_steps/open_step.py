@@ -16,9 +16,11 @@ from typing import TYPE_CHECKING, Any, NamedTuple, Self, cast
 from ...errors import Reject
 from ...message import check_str
 from .._runner.execution import Suspension
+from .._storage import NoStoreError
 from .branches import current_branch, own_branch, take_loop_turns, waiters_of, waiting_chain
 from .order import Position
 from .saved import MISSING
+from .stored import has_packed
 from .timers import first_deadline, seconds_to_timeout
 
 if TYPE_CHECKING:
@@ -104,7 +106,7 @@ class OpenStep:
         """The last step that has begun ahead of its result, in any run."""
         self.open_record: dict[str, Any] | None = None
         """Its saved form for as long as it has no result."""
-        self.refusal: Reject | None = None
+        self.refusal: Exception | None = None
         """A refusal inside its function."""
         self.has_output = False
         """Whether it has emitted a value that no reset has followed."""
@@ -128,7 +130,7 @@ class OpenStep:
         return self
 
     async def __aexit__(self, kind: object, error: BaseException | None, trace: object) -> None:
-        if isinstance(error, Reject):
+        if isinstance(error, Reject | NoStoreError):
             self.steps.refuse(error)
         self.steps.end(self)
 
@@ -166,7 +168,13 @@ class OpenStep:
             self.steps.order.stop_replaying(self)
         else:
             self.steps.values.reach(self.name, is_replayed=not self.is_cursor)
-        return saved
+        return saved if self.is_cursor else await self.unpack(saved)
+
+    async def unpack(self, saved: Any) -> Any:
+        """Reads the parts of a tagged record that are in the store."""
+        if saved is MISSING or not has_packed(saved):
+            return saved
+        return await self.offload(self.steps.values.stored.unpack, saved)
 
     async def read(self, name: str) -> Any:
         values = self.steps.values

@@ -3,12 +3,17 @@
 import base64
 import hashlib
 import json
+from collections.abc import Mapping
 from typing import Any, Literal, cast
 
 from ... import views
 from ..._retry import encode_json
+from ...errors import Reject
 from .._registry import Registry
-from ..job import JobFailedError, ResultUnavailableError, stored_result
+from .._runner.execution import Execution
+from .._runner.step_requests import use_store
+from .._storage import call_for_each, is_packed
+from ..job import Job, JobFailedError, ResultUnavailableError, stored_result
 from .open_step import OpenStep
 from .saved import SavedValues
 
@@ -42,6 +47,30 @@ def failure(topic: str, state: Literal["dead", "unknown"], cause: str, message: 
     return {"error": {"state": state, "state_name": state, "cause": cause, "message": message, "topic": topic}}
 
 
+def read_results(execution: Execution, jobs: Mapping[str, Job[Any]], outcomes: list[Outcome]) -> dict[str, object]:
+    """Reads the results that are in stores, by id. One that can never be read is a `Reject`.
+
+    An outcome keeps the reference, so that erasing the job's key leaves no copy.
+    """
+    packed = {it["id"]: it["value"] for it in outcomes if is_packed(it.get("value")) and it["id"] in jobs}
+    results: dict[str, object] = {}
+
+    def read(job_id: str) -> None:
+        try:
+            results[job_id] = jobs[job_id]._registry.storage.unpack(packed[job_id])
+        except Reject as error:
+            results[job_id] = error
+
+    use_store(execution, lambda: call_for_each(read, packed.keys() - results.keys()))
+    return results
+
+
+def without_result(outcome: Outcome, problem: object) -> Outcome:
+    """For a job that has succeeded."""
+    states = {"state": "acked", "state_name": "done", "cause": None}
+    return {"id": outcome["id"], "error": {**states, "message": str(problem), "topic": outcome["topic"]}}
+
+
 def result_of(outcome: Outcome, job_id: str, registry: Registry) -> object:
     """Returns the job's result, or the error that `Job.result` would raise."""
     if "value" in outcome:
@@ -68,20 +97,20 @@ def result_of(outcome: Outcome, job_id: str, registry: Registry) -> object:
 
 def put_outcomes(values: SavedValues, step: OpenStep, outcomes: list[Outcome]) -> None:
     """Large outcomes are saved in pages. The head comes last, so it never names a missing page."""
-    texts = [encode_json(it).encode(errors="replace") for it in outcomes]
-    if sum(map(len, texts)) <= _INLINE_BYTES_MAX:
-        values.put(step.name, step.ordered({"$step": "wait", "outcomes": outcomes}))
+    sizes = [len(encode_json(it).encode(errors="replace")) for it in outcomes]
+    if sum(sizes) <= _INLINE_BYTES_MAX:
+        values.put_record(step.name, step.ordered({"$step": "wait", "outcomes": outcomes}))
         return
 
-    pages: list[list[bytes]] = [[]]
+    pages: list[list[Outcome]] = [[]]
     size = 1
-    for text in texts:
-        if (size := size + len(text) + 1) > _PAGE_BYTES_MAX and pages[-1]:
+    for outcome, own_size in zip(outcomes, sizes, strict=True):
+        if (size := size + own_size + 1) > _PAGE_BYTES_MAX and pages[-1]:
             pages.append([])
-            size = len(text) + 2
-        pages[-1].append(text)
+            size = own_size + 2
+        pages[-1].append(outcome)
     for index, page in enumerate(pages):
-        values.put_page(hidden_name(step, index), b"[%b]" % b",".join(page))
+        values.put_page(hidden_name(step, index), page)
     values.put(step.name, step.ordered({"$step": "wait", "pages": len(pages)}))
 
 

@@ -18,6 +18,7 @@ from .._runner.step_requests import perform
 from .._status import read_saved
 from .output import Output
 from .saves import Change, bodies_of, body_of, split
+from .stored import VALUE_FIELDS, StoredValues
 from .streamer import Streamer
 
 if TYPE_CHECKING:
@@ -38,15 +39,15 @@ _READ_PAGE_BYTES = 8 << 20
 """A response has at most 20 MiB."""
 _EXTRA_BYTES_MAX = 16 << 10
 """A quarter of the room around a value. A record has two such fields, and its order."""
-_VALUE_FIELDS = ("value", "state", "done")
-"""Those in which a step's record has the application's value."""
 _PROGRESS_INTERVAL = 1.0
 
 
 class Values:
     """Keeps values in memory as JSON, so that no caller can change one. Any thread may call the methods."""
 
-    def __init__(self) -> None:
+    def __init__(self, stored: StoredValues) -> None:
+        self.stored = stored
+        """`get` leaves the references of a record to it."""
         self._texts: dict[str, bytes] = {}
         self._count = 0
         self._size = 0
@@ -82,6 +83,13 @@ class Values:
             self._check_room(name, _size_of(name, text))
             self._keep(name, text)
             self._pending[name] = Change(name, text, drop=drop, advances=advances, signal=received_signal(value))
+
+    def put_record(self, name: str, record: dict[str, Any], *, drop: str | None = None, advances: bool = False) -> None:
+        """As `put`, for the record of a step. It leaves out the tag of a value that needs none."""
+        record = self.stored.pack(name, record)
+        value = record.get("value")
+        is_plain = record.keys() == {"$step", "value"} and not (isinstance(value, dict) and "$step" in value)
+        self.put(name, value if is_plain else record, drop=drop, advances=advances)
 
     def flush(self) -> None:
         """Returns when every value that was put is as durable as it can be."""
@@ -122,7 +130,7 @@ class SavedValues(Values):
     """The values that the broker keeps for the job of one attempt. A resume reads only as many as it needs."""
 
     def __init__(self, execution: Execution) -> None:
-        super().__init__()
+        super().__init__(StoredValues(execution.host.storage, execution))
         self._execution = execution
         self._client = execution.host.client
         self._has_all = self._has_newest = execution.message.cause == "first"
@@ -149,7 +157,7 @@ class SavedValues(Values):
         return super().get(name)
 
     def get_page(self, name: str) -> Any:
-        return self._read(name=name)["values"][name]
+        return self.stored.unpack_value(self._read(name=name)["values"][name])
 
     def is_known(self, name: str) -> bool:
         with self._lock:
@@ -167,12 +175,15 @@ class SavedValues(Values):
             self._unreached.clear()
             self._release_progress()
 
-    def put_page(self, name: str, text: bytes) -> None:
+    def put_page(self, name: str, page: object) -> None:
         """A page counts toward no limit, and only `get_page` reads it."""
+        text = encode_json(self.stored.pack_value(name, page)).encode(errors="replace")
         with self._lock:
             self._pending[name] = Change(name, text, "pages")
 
     def flush(self) -> None:
+        # While another save hangs, the dispatcher can then get a copy of this one.
+        self.stored.write(outlasts_function=self._output.has_unsent)
         with self._request_lock:
             self._flush()
 
@@ -208,9 +219,12 @@ class SavedValues(Values):
         return ids
 
     def unsaved(self) -> list[bytes]:
-        """The bodies of the saves that would store the pending changes, unless those are only progress and output."""
+        """The bodies of the saves that would store the pending changes, unless those are only progress and output.
+
+        There are none while a value has yet to reach the store.
+        """
         with self._lock:
-            if self._pending.keys() <= {PROGRESS}:
+            if self._pending.keys() <= {PROGRESS} or self.stored.unwritten:
                 return []
             return list(bodies_of(self._changes(), self._saves + 1, self._output.confirmed))
 
@@ -240,6 +254,7 @@ class SavedValues(Values):
             timer.cancel()
         with self._lock:
             self._is_closed = True
+        self.stored.close()
         if not self._streamer:
             return self._save_progress()
 
@@ -296,6 +311,7 @@ class SavedValues(Values):
             for name, value in values.items():
                 if name not in self._texts and not self._is_dropped(name):
                     self._texts[name] = encode_json(value).encode(errors="replace")
+        self.stored.prefetch(values.values())
 
     def _changes(self) -> list[Change]:
         """The output comes first, so that a step's is stored no later than its value."""
@@ -303,7 +319,9 @@ class SavedValues(Values):
             return [*self._output.unsent(), *self._pending.values()]
 
     def _flush(self) -> None:
-        for changes in split(self._changes()):
+        taken = self._changes()
+        self.stored.write(outlasts_function=self._output.has_unsent)
+        for changes in split(taken):
             # With the number, a request that the network has delayed cannot replace a later value.
             self._saves += 1
             self._save(body_of(changes, self._saves, self._output.confirmed))
@@ -400,7 +418,7 @@ def _encode_record(name: str, record: object) -> bytes:
 
     with suppress(Reject):
         return _encode(name, record)
-    for field in record.keys() & _VALUE_FIELDS:
+    for field in record.keys() & VALUE_FIELDS:
         _encode(name, record[field])
     return _encode(name, record, RECORD_BYTES_MAX)
 

@@ -1,0 +1,314 @@
+"""An app with a store. tests/clients/workers has the shared cases."""
+
+import asyncio
+import hashlib
+import threading
+from collections import Counter
+from contextlib import ExitStack, closing, suppress
+
+import pytest
+
+from harness import until
+from mortarmq import ConflictError, UnavailableError
+from mortarmq.tasks import App, DirectoryStore, Reject, ResultUnavailableError, step
+
+BIG = "x" * (3 << 20)
+SECRET = "Ada Lovelace"
+
+
+class Flaky(DirectoryStore):
+    """Fails every call of the methods in `broken`, and notes whether one has blocked an event loop."""
+
+    def __init__(self, path):
+        super().__init__(path)
+        self.broken, self.failures, self.has_blocked = set(), 0, False
+
+    def check(self, method):
+        self.has_blocked |= asyncio._get_running_loop() is not None
+        if method in self.broken:
+            self.failures += 1
+            raise ConnectionError("the bucket is down")
+
+    def put(self, path, data):
+        self.check("put")
+        super().put(path, data)
+
+    def get(self, path):
+        self.check("get")
+        return super().get(path)
+
+
+@pytest.fixture
+def store(tmp_path):
+    return Flaky(tmp_path / "store")
+
+
+@pytest.fixture
+def create(mortarmq_broker, store):
+    with ExitStack() as stack:
+        yield lambda **options: stack.enter_context(closing(App(**{"name": "docs", "store": store} | options)))
+
+
+@pytest.fixture
+def app(create):
+    return create(inline_bytes=0)
+
+
+def sha(data):
+    return hashlib.sha256(data).hexdigest()
+
+
+def test_a_reference_names_its_app_key_and_content(create, tmp_path):
+    app = create(inline_bytes=12)
+    echo = app.task(lambda text: text, name="echo")
+    echo.enqueue("a")
+    echo.options(key="42").enqueue("ab")
+
+    path = f"docs/{sha(b'42')}/{sha(data := b'{"text":"ab"}')}"
+    assert sorted((it.json() for it in app.client.peek(echo.name)), key=len) == [
+        {"text": "a"},
+        {"$stored": path, "bytes": 13},
+    ]
+    assert [(it.name, it.read_bytes()) for it in tmp_path.rglob("*") if it.is_file()] == [(sha(data), data)]
+
+
+def test_no_value_reaches_the_broker(app, mortarmq_broker):
+    seen = []
+
+    def fail(text):
+        raise KeyError(text)
+
+    @app.task(max_attempts=1)
+    def doomed(text: str) -> None:
+        raise ValueError(text)
+
+    @app.task
+    def child(index: int, text: str) -> str:
+        return f"{text} {index}"
+
+    @app.task
+    def parent(text: str) -> list[object]:
+        values = [step.run("run", lambda: text)]
+        step.save("cursor", step.load("cursor", "") or text)
+        try:
+            step.run("fail", fail, text)
+        except KeyError as error:
+            values += error.args
+        values += [step.load("cursor"), step.loop("loop", lambda it: step.done(it) if it else text, "")]
+        values += [step.wait_for_signal("wait", "go"), step.wait("one", step.start("start", child, 0, text))]
+        values += step.wait("many", step.map("map", child, range(40), text))[-1:]
+        step.sleep("nap", 1000)
+        doomed.follow_up(text)
+        return values
+
+    doomed.on_dead(lambda job: seen.append((job.arguments, job.error)))
+    app.middleware(lambda job: (yield seen.append(job.arguments["text"])))
+    job = parent.options(key="42").enqueue(SECRET)
+    assert parent.enqueued() == [{"text": SECRET}]
+    assert (job.signal("go", SECRET), job.signal("go", "other")) == ((True, SECRET), (False, SECRET))
+    app.drain(skip_delays=True, raise_errors=False)
+
+    assert job.result(0) == job.status()["result"] == [*[SECRET] * 5, f"{SECRET} 0", f"{SECRET} 39"]
+    assert (seen[0], seen[-1]) == (SECRET, ({"text": SECRET}, "ValueError"))
+    files = [it.read_bytes() for it in mortarmq_broker._directory.rglob("*") if it.is_file()]
+    assert [any(text in it for it in files) for text in (b"$stored", SECRET.encode())] == [True, False]
+
+
+def test_asyncio_passes_large_values_without_blocking(create, store):
+    app = create()
+
+    @app.task
+    async def double(text: str) -> str:
+        return text * 2
+
+    @app.task
+    async def parent(text: str) -> str:
+        copies = [await step.arun(f"copy {it}", asyncio.sleep, 0, f"{it}{text}") for it in range(25)]
+        doubled = await step.await_("wait", await step.amap("map", double, copies[:6]))
+        return doubled[1] + await step.await_for_signal("more", "more", str)
+
+    async def main():
+        job = await parent.aenqueue(BIG)
+        assert await parent.aenqueued() == [{"text": BIG}]
+        await app.adrain()
+        await job.asignal("more", BIG)
+        await app.adrain()
+        assert await job.aresult(0) == (await job.astatus())["result"] == f"1{BIG}1{BIG}{BIG}"
+        await app.aclose()
+
+    asyncio.run(main())
+    assert not store.has_blocked
+
+
+@pytest.mark.parametrize("options", [{"store": None}, {}, {"inline_bytes": 0}], ids=["no store", "inline", "stored"])
+@pytest.mark.parametrize("value", [{"$stored": "docs/_/0", "bytes": 1}, {"$stored": None, "$step": "value"}])
+def test_a_value_that_looks_like_a_reference_stays_as_it_is(create, options, value):
+    app = create(**options)
+
+    @app.task
+    def job(**arguments: object) -> object:
+        values = [arguments, step.run("run", lambda: value), step.wait_for_signal("wait", "go")]
+        step.progress(value)
+        step.sleep("nap", 1000)
+        return value if values == [value] * 3 else values
+
+    parent = app.task(lambda: step.wait("wait", handle), name="parent")
+    handle = job.enqueue(**value)
+    assert (handle.signal("go", value).value, job.enqueued()) == (value, [value])
+    waiting = parent.enqueue()
+    app.drain(skip_delays=True)
+    assert handle.result(0) == waiting.result(0) == value
+
+
+def test_erasing_a_key_leaves_the_others(app):
+    dead = []
+    echo = app.task(lambda text: text, name="echo")
+    echo.on_dead(dead.append)
+    erased, kept = (echo.options(key=it).enqueue(SECRET) for it in ("42", "43"))
+    app.drain()
+    waiting = echo.options(key="42").enqueue("later")
+    asyncio.run(app.store.aerase(key="42"))
+
+    assert kept.result(0) == SECRET
+    with pytest.raises(ResultUnavailableError, match="is missing"):
+        erased.result(0)
+    assert "is missing" in next(echo.list_jobs()).arguments_error
+    parent = app.task(lambda: type(step.wait("w", erased, return_exceptions=True)).__name__, name="parent").enqueue()
+    app.drain(raise_errors=False)
+    assert (parent.result(0), waiting.status()["cause"]) == ("ResultUnavailableError", "rejected")
+    assert [(it.arguments, "is missing" in it.arguments_error) for it in dead] == [(None, True)]
+    with pytest.raises(ValueError, match="empty key"):
+        app.store.erase(key="")
+
+
+@pytest.mark.parametrize(("key", "text"), [("43", "outside the prefix"), ("42", "is corrupt")])
+def test_a_worker_refuses_a_foreign_or_changed_value(app, tmp_path, key, text):
+    echo = app.task(lambda text: text, name="echo")
+    echo.options(key="42").enqueue("a").cancel()
+    (reference,) = (it.json() for it in app.client.peek(echo.name))
+    (tmp_path / "store" / reference["$stored"]).write_text('{"text":"b"}')
+
+    app.client.publish(echo.name, reference, key=key)
+    with pytest.raises(Reject, match=text):
+        app.drain()
+
+
+def test_a_worker_without_the_store_fails_only_the_attempt(create):
+    def job():
+        with suppress(Exception):
+            step.run("big", lambda: BIG)
+        step.sleep("nap", 1000)
+
+    app, without = create(), create(store=None)
+    handle = app.task(job).enqueue()
+    without.task(job)
+    app.drain()
+    handle.run_now()
+    with pytest.raises(RuntimeError, match="this app has none"):
+        without.drain()
+    assert handle.status()["state_name"] == "retrying"
+
+
+def test_an_outage_costs_no_attempt_and_repeats_no_step(create, store, serve):
+    app, calls = create(inline_bytes=0), Counter()
+    last = app.task(lambda text: calls.update([text]), name="last")
+
+    def outage(method):
+        store.failures, store.broken = 0, {method}
+        threading.Thread(target=lambda: (until(lambda: store.failures), store.broken.clear())).start()
+
+    @app.task(max_attempts=1)
+    def job(text: str) -> str:
+        step.run("run", lambda: calls.update(["run"]) or outage("put") or text)
+        step.run("break", outage, "get")
+        step.sleep("nap", 0.01)
+        calls["end"] += 1
+        outage("put")
+        return text
+
+    @app.task(max_attempts=1)
+    def follow() -> None:
+        outage("put")
+        last.follow_up("last")
+
+    handle = job.enqueue("text")
+    serve(app)
+    assert handle.result(30) == "text"
+    follow.enqueue().result(30)
+    until(lambda: "last" in calls)
+    assert calls == {"run": 1, "end": 1, "last": 1}
+
+    store.broken = {"put"}
+    with pytest.raises(UnavailableError, match="the bucket is down"):
+        last.enqueue("refused")
+    assert last.enqueued() == []
+
+
+def test_a_resume_fetches_its_values_concurrently(create, store):
+    app = create(inline_bytes=10)
+    task = app.task(
+        lambda: [step.run(it, lambda it=it: it * 20) for it in "abcd"] + [step.sleep("nap", 99)], name="job"
+    )
+    handle = task.enqueue()
+    app.drain()
+
+    together, get = threading.Barrier(4, timeout=5), store.get
+
+    def get_together(path):
+        with suppress(threading.BrokenBarrierError):
+            together.wait()
+        return get(path)
+
+    store.get = get_together
+    app.drain(skip_delays=True)
+    store.get = get
+    assert (together.broken, handle.result(0)[3]) == (False, "d" * 20)
+
+
+def test_a_store_does_not_change_the_key_of_a_unique_job(create):
+    for app in (create(store=None), create(inline_bytes=0)):
+        (task := app.task(lambda text: None, name="once", unique=True)).enqueue("a")
+    first, second = app.client.peek(task.name)
+    assert (first.key == second.key, first.value == second.value, app.drain()) == (True, False, 1)
+
+
+def test_a_topic_with_a_schema_refuses_stored_arguments(create):
+    app = create()
+    echo = app.task(lambda text: None, name="echo")
+    app.client.create_topic(echo.name, preset="jobs", schema={"type": "object"})
+    echo.enqueue("small")
+    with pytest.raises(ConflictError, match="has a schema"):
+        echo.enqueue(BIG)
+
+
+def test_a_direct_call_has_the_limit_of_the_store_and_writes_nothing(store, tmp_path):
+    def job():
+        step.save("cursor", BIG)
+        return step.load("cursor")
+
+    assert App(store=store).task(job)() == BIG
+    assert list(tmp_path.iterdir()) == []
+
+
+@pytest.mark.parametrize(
+    ("options", "text"),
+    [
+        ({"inline_bytes": 0}, "without a store"),
+        ({"store": DirectoryStore("unused"), "inline_bytes": 2**20 + 1}, "from 0 to 1048576"),
+        ({"store": "a/directory"}, "DirectoryStore"),
+        ({"store": type("Async", (DirectoryStore,), {"put": asyncio.sleep})("unused")}, "blocking methods"),
+    ],
+)
+def test_invalid_options(options, text):
+    with pytest.raises((TypeError, ValueError), match=text):
+        App(**options)
+
+
+@pytest.mark.parametrize("prefix", ["", "/", "../", "a/../../"])
+def test_a_directory_store_erases_nothing_outside_its_prefixes(tmp_path, prefix):
+    store = DirectoryStore(tmp_path / "outer" / "store")
+    store.put("a/b", b"1")
+    with pytest.raises(ValueError, match="no path inside"):
+        store.erase(prefix)
+    store.erase("absent/")
+    assert (store.get("a/b"), store.get("a/c")) == (b"1", None)
