@@ -117,6 +117,8 @@ def test_concurrent_steps_keep_their_output_and_a_canceled_one_loses_it(app):
 def test_the_reset_of_a_round_precedes_its_drop(app):
     def fail(number):
         say(number)
+        # The first save begins meanwhile, so the reset has to wait for the next.
+        time.sleep(0.02)
         raise KeyError
 
     def play(number):

@@ -157,6 +157,27 @@ def test_a_signal_that_has_lost_its_race_loses_again(app):
     assert (winners, handle.status()["state_name"]) == ([True, True], "done")
 
 
+def test_a_signal_that_has_lost_against_a_timer_loses_again(app):
+    were_in_time = []
+
+    @app.task
+    async def job() -> None:
+        work = asyncio.create_task(step.arun("work", asyncio.sleep, 1))
+        abort = asyncio.create_task(step.await_for_signal("abort", "abort"))
+        await asyncio.wait([abort], timeout=0.3)
+        were_in_time.append(abort.done())
+        await work
+        await asyncio.sleep(0.01)
+        await step.arun("next", asyncio.sleep, 0)
+        await abort
+
+    handle = job.enqueue()
+    app.drain()
+    handle.signal("abort")
+    app.drain()
+    assert (were_in_time, handle.status()["state_name"]) == ([False, False], "done")
+
+
 def test_a_conversation_frees_its_signals(app):
     def answer(count: int) -> object:
         return step.done(count) if step.wait_for_signal("next", f"message-{count}") else count + 1
