@@ -118,7 +118,7 @@ test("an error that cannot be restored makes the job dead", async () => {
   for (const [create, describe, why] of [
     [() => new Legacy(), String, /Legacy is no class/],
     [() => new Map(), String, /cannot represent the Map/],
-    [() => new Error("x".repeat(70_000)), String, /exceeds/],
+    [() => new Error("x".repeat(2 ** 20)), String, /exceeds/],
     [() => Object.assign(new Error(), { response: new Map() }), (error) => error.response?.size, /its response/],
   ]) {
     const { state, attempts, error } = await describeTwice(create, describe);
@@ -204,19 +204,21 @@ test("the step of a later onDead handler does not go past the error of an earlie
   assert.deepEqual(calls, ["flaky", "other", "flaky"]);
 });
 
+const LARGEST = "x".repeat(2 ** 20 - 2);
+
 for (const [subject, rival] of Object.entries({
   "a step": ({ note }) => note("fast"),
   "a timer": () => sleep(50, "fast"),
   "a step behind a timer": ({ note }) => sleep(50).then(() => note("fast")),
   "a step behind other steps": ({ note }) => note("first").then(() => note("fast")),
   "a sleep": ({ step }) => step.sleep("limit", 50).then(() => "fast"),
-  "a step with the largest value": ({ note }) => note("large", () => "x".repeat(65_534)).then(() => "fast"),
+  "a step with the largest value": ({ note }) => note("large", () => LARGEST).then(() => "fast"),
 })) {
   test(`${subject} wins its race in every run`, async () => {
     const winners = [];
     const { state } = await finish(async (job) => {
       const decided = gate();
-      winners.push(await Promise.race([job.note("slow", () => decided.then(() => "x".repeat(65_534))), rival(job)]));
+      winners.push(await Promise.race([job.note("slow", () => decided.then(() => LARGEST)), rival(job)]));
       await job.note("next", decided.open);
       await job.step.sleep("nap", HOUR_MS);
     });

@@ -273,7 +273,7 @@ test("a timeout aborts the signal", async () => {
 });
 
 test("an unstorable result does not repeat its job", async () => {
-  const results = ["é".repeat(32_767), "é".repeat(32_767) + "x", new Date(), new Map(), 1n, "\ud800"];
+  const results = ["é".repeat(524_287), "é".repeat(524_287) + "x", new Date(), new Map(), 1n, "\ud800"];
   const runs = [];
   const { task, drain, log } = define({}, (index) => results[(runs.push(index), index)]);
   const [fitting, ...others] = await Promise.all(results.map((_, index) => task.enqueue(index)));
@@ -281,7 +281,7 @@ test("an unstorable result does not repeat its job", async () => {
   await drain({ concurrency: 10, skipDelays: true });
   assert.deepEqual([runs.length, log.length], [results.length, others.length]);
   assert.equal(await fitting.result(), results[0]);
-  await assert.rejects(others[0].result(), /65537 bytes/);
+  await assert.rejects(others[0].result(), /1048577 bytes/);
   for (const job of others) await assert.rejects(job.result(), { name: "ResultUnavailableError", state: "acked" });
 });
 

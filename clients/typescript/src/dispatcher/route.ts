@@ -147,13 +147,13 @@ export class WorkRoute {
   }
 }
 
-/** The first jobs whose settlements fit into one request. A result, or the ids of a wait, can have 64 KiB. */
+/** The first jobs whose settlements fit into one request. One that is too large for that goes alone. */
 function fitIntoRequest(jobs: Job[]): Job[] {
   let bytes = 0;
   for (const [index, { settlement }] of jobs.entries()) {
     const isSmall = settlement?.result === undefined && !settlement?.until && !settlement?.reason;
     bytes += isSmall ? 0 : Buffer.byteLength(JSON.stringify(settlement));
-    if (bytes > SETTLEMENTS_BYTES_MAX) return jobs.slice(0, index);
+    if (bytes > SETTLEMENTS_BYTES_MAX) return jobs.slice(0, Math.max(index, 1));
   }
   return jobs;
 }

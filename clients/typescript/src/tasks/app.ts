@@ -75,7 +75,7 @@ export class App<Provided = object> {
   }
 
   /**
-   * Defines a task. The function takes one JSON value, and can return one of up to 64 KiB.
+   * Defines a task. The function takes one JSON value, and can return one of up to 1 MiB.
    *
    * A job can run more than once. An exception retries it; see also `Retry`, `Postpone` and `Reject`.
    */

@@ -105,7 +105,7 @@ function describe(value: unknown): string {
   return (value as { constructor?: { name?: string } }).constructor?.name || kindOf(value);
 }
 
-/** The most bytes of JSON in a result, or in a saved value. */
-export const VALUE_MAX = 65_536;
+/** The most bytes of JSON that the broker takes in a result, a step's value, a signal or an emitted value. */
+export const VALUE_MAX = 2 ** 20;
 /** The broker reads deeper JSON as text. */
 const DEPTH_MAX = 90;

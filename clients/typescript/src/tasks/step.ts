@@ -13,7 +13,7 @@ import type { EnqueueOptions, RunningJob, Stored, Task } from "./task.js";
  */
 export interface Step {
   /**
-   * Calls a function, and saves its value as JSON of up to 64 KiB. Its exception is saved only if a later step begins.
+   * Calls a function, and saves its value as JSON of up to 1 MiB. Its exception is saved only if a later step begins.
    *
    * The function runs again if its worker fails before the save. Inside it, only `save`, `load` and `progress` work.
    */

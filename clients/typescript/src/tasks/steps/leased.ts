@@ -16,7 +16,8 @@ import type { RunningJob } from "../task.js";
 import { ancestorOf, ANCESTORS } from "./children.js";
 import type { Host, Start } from "./host.js";
 import { Refusal } from "./refusal.js";
-import { NOTHING_SAVED, type Read, type ReadQuery, type Save } from "./saved/index.js";
+import { NOTHING_SAVED, type Read, type ReadQuery } from "./saved/index.js";
+import type { Save } from "./saved/pending.js";
 
 interface Options {
   log: Log;

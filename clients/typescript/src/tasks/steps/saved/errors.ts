@@ -12,7 +12,7 @@ import { shared } from "../../../copies.js";
 import * as errors from "../../../errors.js";
 import { InvalidInputError } from "../../input.js";
 import { JobFailedError, ResultTimeoutError, ResultUnavailableError } from "../../job.js";
-import { copyAsJson } from "../../json.js";
+import { copyAsJson, VALUE_MAX } from "../../json.js";
 
 export interface SavedError {
   /** The name of its class, or "" for a thrown value that is no error, which is then the attribute `value`. */
@@ -37,7 +37,7 @@ export function saveError(thrown: unknown): SavedError {
   const saved = isError(thrown)
     ? describe(thrown, { bytes: ATTRIBUTES_MAX }, 0)
     : { type: "", message: "", attributes: { value: thrown === undefined ? thrown : copyAsJson(thrown, "error") } };
-  if (Buffer.byteLength(JSON.stringify(saved)) > SAVED_MAX) throw new TypeError(`it exceeds ${SAVED_MAX} bytes`);
+  if (Buffer.byteLength(JSON.stringify(saved)) > VALUE_MAX) throw new TypeError(`it exceeds ${VALUE_MAX} bytes`);
   return saved;
 }
 
@@ -190,8 +190,7 @@ const BUILT_IN = [
 /** Loggers call the last two. */
 const IGNORED = ["constructor", "message", "stack", "__proto__", "toJSON", "toString"];
 const DEPTH_MAX = 4;
-/** In bytes. The rest of a value is for its order. */
-const SAVED_MAX = 60_000;
+/** In bytes. */
 const ATTRIBUTES_MAX = 32_768;
 /** Roughly the size of an error without its message and attributes. */
 const ERROR_BYTES = 200;

@@ -4,11 +4,12 @@ import { isObject } from "../../../checks.js";
 import { copyOutput, VALUE_MAX } from "../../json.js";
 import type { SavedError } from "./errors.js";
 import { hiddenName, isStepName } from "./names.js";
+import { Pending, type Save, type SaveOptions } from "./pending.js";
 import { Refusal } from "../refusal.js";
 import type { Order } from "../turns.js";
 
 export interface Storage {
-  /** The values of the earlier attempts: one, the newest, or all. */
+  /** The values of the earlier attempts: one, or the newest that are older than `before`. */
   read(query: ReadQuery): Promise<Read>;
   /** Stores all of a save or nothing. Calls do not overlap, and `queued` returns the saves that wait for this one. */
   write(save: Save, queued: () => Save[]): Promise<void>;
@@ -17,39 +18,24 @@ export interface Storage {
 export interface ReadQuery {
   name?: string;
   max_bytes?: number;
+  before?: number;
 }
 
 export interface Read {
   values: Record<string, unknown>;
   partial: boolean;
+  /** Leads to the next older values of a partial read. */
+  before?: number;
   /** The totals of all the job's values. */
   names: number;
   bytes: number;
 }
 
-export interface Save {
-  values: Record<string, unknown>;
-  pages?: Record<string, unknown>;
-  drop?: string[];
-  advanced?: true;
-}
-
-/** What is stored together with a value. */
-export interface SaveOptions {
-  /** The prefix of the names that it replaces. */
-  drop?: string;
-  /** Set for the first value of a `run` step, which gives the job all its attempts again. */
-  isAdvance?: boolean;
-}
-
-type Change = SaveOptions & { text: string; isPage?: boolean };
-
 export class SavedValues {
   readonly #storage: Storage;
   /** The JSON of each value that is known, including the pending ones. */
   readonly #texts = new Map<string, string>();
-  /** What the next writes take along, oldest first. */
-  readonly #pending = new Map<string, Change>();
+  readonly #pending = new Pending();
   /** The prefixes under which the values of earlier attempts no longer count. */
   readonly #dropped = new Set<string>();
   #bytes = 0;
@@ -69,16 +55,13 @@ export class SavedValues {
   /** Comes before `get` and `find` of this name. */
   async fetch(name: string): Promise<void> {
     await this.#load();
-    if (this.#unread.names === 0 || this.#isDropped(name)) return;
+    if (this.#unread.names === 0 || this.#texts.has(name) || this.#isDropped(name)) return;
 
     // Near a limit, the totals must be exact.
-    const isNearLimit = this.#totalBytes() > TOTAL_MAX - BATCH_BYTES_MAX || this.#totalNames() > NAMES_MAX - 1000;
-    if (!this.#texts.has(name)) {
-      this.#budget -= READ_BYTES;
-      if (this.#budget <= 0 || isNearLimit) await this.#loadAll();
-      else this.#learn(await this.#storage.read({ name }));
-    }
-    if (this.#mayLackOrder(name)) await this.fetch(hiddenName(name, "order"));
+    const isNearLimit = this.#totalBytes() > TOTAL_MAX - 2 * VALUE_MAX || this.#totalNames() > NAMES_MAX - 1000;
+    this.#budget -= READ_BYTES;
+    if (this.#budget <= 0 || isNearLimit) await this.#loadAll();
+    else this.#learn(await this.#storage.read({ name }));
   }
 
   async readPage(name: string): Promise<unknown> {
@@ -108,26 +91,24 @@ export class SavedValues {
     if (!kinds.includes(form.$step as Kind)) {
       throw new Refusal(`the step "${name}" was saved by another kind of step; give the new one another name`);
     }
-    if (this.#mayLackOrder(name)) form.order ??= this.get(hiddenName(name, "order")) as Order;
     return form as Forms[Kind];
   }
 
   /** Sets the value of a step. A plain value is saved without its tag if `find` can tell what it is. */
   setForm(name: string, form: Form, options?: SaveOptions): void {
-    const { order, ...unordered } = form;
     // Only the value that the broker has saved links a job to its children, so nothing may replace it.
-    const isStarted = form.$step === "children" && form.ids.length > 0;
-    const hasRoom = order !== undefined && !isStarted && Buffer.byteLength(JSON.stringify(form)) <= VALUE_MAX;
-    if (order && !hasRoom) this.set(hiddenName(name, "order"), order);
-    if (isStarted) return;
+    if (form.$step === "children" && form.ids.length > 0) {
+      if (form.order) this.set(hiddenName(name, "order"), form.order);
+      return;
+    }
 
-    const isPlain = form.$step === "value" && !form.digests && !form.wrote && !isTagged(form.value);
-    this.set(name, hasRoom ? form : isPlain ? form.value : unordered, options);
+    const isPlain = form.$step === "value" && !form.order && !form.digests && !form.wrote && !isTagged(form.value);
+    this.set(name, isPlain ? form.value : form, options);
   }
 
   /** Changes a value for this attempt. `flush` stores it. */
   set(name: string, value: unknown, options?: SaveOptions): void {
-    const text = encode(name, value);
+    const text = JSON.stringify(value);
     if (options?.drop !== undefined) this.#drop(options.drop);
     this.checkRoom(name, Buffer.byteLength(text));
     this.setText(name, text, options);
@@ -136,7 +117,7 @@ export class SavedValues {
   /** As `set`, for JSON that no limit of the job may refuse. */
   setText(name: string, text: string, options?: SaveOptions): void {
     this.#keep(name, text);
-    this.#pending.set(name, { ...this.#pending.get(name), ...options, text });
+    this.#pending.set(name, { ...options, text });
   }
 
   /** Sets JSON that only `readPage` returns, and that counts toward no limit of the job. */
@@ -162,16 +143,9 @@ export class SavedValues {
   /** Resolves when every value that was set before is stored. Concurrent steps share a request. */
   flush(): Promise<void> {
     return (this.#writing = this.#writing.then(async () => {
-      while (this.#pending.size > 0) await this.#storage.write(takeSave(this.#pending), this.#queued);
+      while (!this.#pending.isEmpty) await this.#storage.write(this.#pending.take(), this.#pending.preview);
     }));
   }
-
-  readonly #queued = (): Save[] => {
-    const changes = new Map(this.#pending);
-    const saves = [];
-    while (changes.size > 0) saves.push(takeSave(changes));
-    return saves;
-  };
 
   #load(): Promise<void> {
     return (this.#loading ??= this.#storage.read({ max_bytes: FIRST_READ_BYTES }).then((read) => {
@@ -182,10 +156,16 @@ export class SavedValues {
   }
 
   #loadAll(): Promise<void> {
-    return (this.#loadingAll ??= this.#storage.read({}).then((read) => {
+    return (this.#loadingAll ??= this.#readAll());
+  }
+
+  async #readAll(): Promise<void> {
+    let read: Read | undefined;
+    do {
+      read = await this.#storage.read({ max_bytes: FULL_READ_BYTES, before: read?.before });
       this.#learn(read);
-      this.#unread = { names: 0, bytes: 0 };
-    }));
+    } while (read.partial);
+    this.#unread = { names: 0, bytes: 0 };
   }
 
   #learn({ values }: Read): void {
@@ -199,7 +179,7 @@ export class SavedValues {
 
   #drop(prefix: string): void {
     this.#dropped.add(prefix);
-    for (const name of this.#pending.keys()) if (name.startsWith(prefix)) this.#pending.delete(name);
+    this.#pending.drop(prefix);
     for (const name of this.#texts.keys()) {
       if (!name.startsWith(prefix)) continue;
       this.#bytes -= this.#sizeOf(name);
@@ -209,11 +189,6 @@ export class SavedValues {
 
   #isDropped(name: string): boolean {
     return name.startsWith("$") && this.#dropped.values().some((prefix) => name.startsWith(prefix));
-  }
-
-  /** The order of a value that leaves no room for it has a name of its own. */
-  #mayLackOrder(name: string): boolean {
-    return this.#sizeOf(name) > VALUE_MAX - ORDER_MAX;
   }
 
   #keep(name: string, text: string): void {
@@ -269,10 +244,9 @@ interface Common {
   tentative?: true;
 }
 
-/** Adds what only serves a check, unless the step's value leaves no room for it. */
+/** Adds what only serves a check, unless it is too large for the room around a step's value. */
 export function withExtra(form: Form, fields: Common): Form {
-  const extended = { ...form, ...fields };
-  return Buffer.byteLength(JSON.stringify(extended)) <= VALUE_MAX ? extended : form;
+  return Buffer.byteLength(JSON.stringify(fields)) <= EXTRA_MAX ? { ...form, ...fields } : form;
 }
 
 /** A retry would repeat the step's work and fail in the same way, so the job is dead at once. */
@@ -283,36 +257,10 @@ export function toJson(name: string, value: unknown): unknown {
   } catch (error) {
     throw new Refusal(`"${name}" cannot be saved: ${(error as Error).message}`);
   }
-  encode(name, copy);
-  return copy;
-}
 
-function encode(name: string, value: unknown): string {
-  const text = JSON.stringify(value);
-  const bytes = Buffer.byteLength(text);
-  if (bytes > VALUE_MAX) {
-    throw new Refusal(`the value of "${name}" has ${bytes} bytes of JSON, and the limit is ${VALUE_MAX}`);
-  }
-  return text;
-}
-
-/** Removes the oldest changes that fit into one request. */
-function takeSave(changes: Map<string, Change>): Save {
-  // A step can have the name `__proto__`.
-  const save: Save = { values: Object.create(null) as Save["values"] };
-  let bytes = 0;
-  let count = 0;
-  for (const [name, { text, isPage, drop, isAdvance }] of changes) {
-    bytes += Buffer.byteLength(JSON.stringify([name, drop ?? ""])) + Buffer.byteLength(text);
-    count += drop === undefined ? 1 : 2;
-    if (bytes > BATCH_BYTES_MAX || count > BATCH_NAMES_MAX) break;
-
-    (isPage ? (save.pages ??= {}) : save.values)[name] = JSON.parse(text);
-    if (drop !== undefined) (save.drop ??= []).push(drop);
-    if (isAdvance) save.advanced = true;
-    changes.delete(name);
-  }
-  return save;
+  const bytes = Buffer.byteLength(JSON.stringify(copy));
+  if (bytes <= VALUE_MAX) return copy;
+  throw new Refusal(`the value of "${name}" has ${bytes} bytes of JSON, and the limit is ${VALUE_MAX}`);
 }
 
 function isTagged(value: unknown): value is { $step: unknown } {
@@ -321,14 +269,13 @@ function isTagged(value: unknown): value is { $step: unknown } {
 
 export const NOTHING_SAVED: Read = { values: {}, partial: false, names: 0, bytes: 0 };
 
-/** The most bytes that its order adds to a value. */
-const ORDER_MAX = 2048;
+/** The broker allows 64 KiB around the largest value. Two extras leave enough of that for its tag and its order. */
+const EXTRA_MAX = 16_384;
 const NAMES_MAX = 100_000;
-const TOTAL_MAX = 16 * 2 ** 20;
+const TOTAL_MAX = 64 * 2 ** 20;
 /** Every resume reads this much, even if it needs only a cursor. */
 const FIRST_READ_BYTES = 2048;
 /** The cost that is assumed for a read by name. */
 const READ_BYTES = 4096;
-/** The broker's limits on a save. The other fields of its body take the rest of a MiB. */
-const BATCH_BYTES_MAX = 2 ** 20 - 128;
-const BATCH_NAMES_MAX = 1000;
+/** The size of each read of everything. The broker refuses a response of more than 20 MiB. */
+const FULL_READ_BYTES = 8 * 2 ** 20;

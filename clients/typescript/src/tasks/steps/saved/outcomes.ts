@@ -68,7 +68,7 @@ export function setOutcomes(saved: SavedValues, name: string, texts: readonly st
   let bytes = "[".length;
   for (const text of texts) {
     const size = Buffer.byteLength(text) + ",".length;
-    if (bytes + size > PAGE_MAX) {
+    if (bytes + size > PAGE_MAX && bytes > "[".length) {
       pages.push([]);
       bytes = "[".length;
     }
@@ -101,4 +101,5 @@ const STATE_NAMES: Partial<Record<JobState, JobStateName>> = {
 };
 /** In bytes of JSON. */
 const INLINE_MAX = 4096;
+/** A larger outcome has a page to itself. */
 const PAGE_MAX = 512 * 1024;
