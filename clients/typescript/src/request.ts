@@ -2,7 +2,7 @@
 
 import { setTimeout as sleep } from "node:timers/promises";
 
-import { checkJson, isError, isObject, warn } from "./checks.js";
+import { checkJson, isError, isObject, replaceRounded, warn } from "./checks.js";
 import type { Combiner, Sent } from "./client/combine.js";
 import {
   AuthenticationError,
@@ -54,6 +54,8 @@ export interface Request {
   readHeaders?: (header: HttpResponse["header"]) => object | undefined;
   /** Set if the response has messages whose 64-bit ids must not be rounded. Their payloads must be in Base64. */
   needsExactIds?: boolean;
+  /** Gets each integer of the response that JavaScript would round, and returns the JSON to take its place. */
+  onRounded?: (digits: string) => string;
   /** Set if its body has only `messages`, with one message, which may share a request with others. */
   combiner?: Combiner;
   /** Describes the request for tracing. With `topic`, it publishes the `messages` or the `message` of its body. */
@@ -213,7 +215,7 @@ async function attempt(
   target: string,
   request: HttpRequest,
   limitMs: number,
-  { signal, readHeaders, hasConnected, needsExactIds }: Request,
+  { signal, readHeaders, hasConnected, needsExactIds, onRounded }: Request,
 ): Promise<Attempt> {
   signal?.throwIfAborted();
   let response: HttpResponse;
@@ -226,7 +228,8 @@ async function attempt(
     return { error: errorWithoutResponse(url, error as SystemError) };
   }
 
-  const { status, text } = response;
+  const { status } = response;
+  const text = onRounded ? replaceRounded(response.text, onRounded) : response.text;
   if (status >= 300 && status < 400) {
     const Refusal = hasConnected ? UnreachableError : InvalidRequestError;
     const error = new Refusal(`${url} responded with a redirect`, { status, remedy: MISDIRECTED_REMEDY });

@@ -1,5 +1,5 @@
 /**
- * A real broker for tests, with any test runner.
+ * A real broker for tests, with any test runner, and signals for direct calls.
  *
  * @module
  */
@@ -9,11 +9,14 @@ import { tmpdir } from "node:os";
 import { join, resolve } from "node:path";
 
 import { BrokerProcess, findBinary } from "./broker.js";
-import { checkFlag, checkNames } from "./checks.js";
+import { checkFlag, checkNames, isObject } from "./checks.js";
 import type { Client } from "./client/index.js";
 import { listTestBroker, realProcess, testClient, unlistTestBroker, withoutRedirect } from "./client/redirect.js";
 import type { ClientOptions } from "./nodes.js";
 import { shareClasses } from "./copies.js";
+import { copyForReader } from "./tasks/json.js";
+import { checkSignalName } from "./tasks/signals.js";
+import { suppliedSignals } from "./tasks/steps/inline.js";
 
 export interface BrokerOptions {
   /**
@@ -114,6 +117,25 @@ export class Broker {
       rmSync(broker.#directory, { recursive: true, force: true, maxRetries: 3 });
     }
   };
+}
+
+/**
+ * Supplies signals, by name, to the tasks that `action` calls directly. A wait for any other times out at once.
+ *
+ * @example
+ * await withSignals({ decision: { approved: true } }, () => publish(7));
+ */
+export function withSignals<Result>(signals: Record<string, unknown>, action: () => Result): Result {
+  if (!isObject(signals) || typeof action !== "function") {
+    throw new TypeError("expected an object with the value of each signal, and then a function");
+  }
+
+  const texts = new Map(suppliedSignals.getStore());
+  for (const [name, value] of Object.entries(signals)) {
+    checkSignalName(name);
+    texts.set(name, JSON.stringify(copyForReader(value, "signal")));
+  }
+  return suppliedSignals.run(texts, action);
 }
 
 const running = new Set<Broker>();

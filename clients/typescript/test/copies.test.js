@@ -43,7 +43,9 @@ test("require needs no support for ES modules, which Jest lacks, and gives the s
 
 for (const [kind, other] of Object.entries(COPIES)) {
   test(`instanceof sees through the ${kind} copy`, async () => {
-    const classes = Object.entries({ ...own, ...ownTasks, ...(await import("mortarmq/testing")) });
+    const classes = Object.entries({ ...own, ...ownTasks, ...(await import("mortarmq/testing")) }).filter(([name]) =>
+      /^[A-Z]/.test(name),
+    );
     for (const [name, type] of classes) {
       assert.notEqual(other[name], type);
       const subclass = class extends type {};

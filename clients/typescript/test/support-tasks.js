@@ -62,6 +62,11 @@ export function gate() {
   return Object.assign(promise, { open: resolve });
 }
 
+/** The values that the broker has of a job. */
+export async function savedBy({ id }) {
+  return (await (await fetch(`${broker.url}/v1/jobs/${id}/saved`)).json()).values;
+}
+
 /** The number of long polls that wait for a topic. */
 export async function polls(topic) {
   const { workers = [] } = await client.getGroup(topic);

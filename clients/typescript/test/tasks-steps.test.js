@@ -12,7 +12,7 @@ import { App, JobFailedError, Reject } from "mortarmq/tasks";
 
 import { LeasedJob } from "../dist/tasks/steps/leased.js";
 import { SavedValues } from "../dist/tasks/steps/saved/index.js";
-import { fail, gate, NEEDS_TEMPORAL, newApp, newLogger, newName, proxied, work } from "./support-tasks.js";
+import { fail, gate, NEEDS_TEMPORAL, newApp, newLogger, newName, proxied, savedBy, work } from "./support-tasks.js";
 import { broker, client, downUrl, serve, until } from "./support.js";
 
 const HOUR_MS = 3_600_000;
@@ -22,10 +22,6 @@ const STRICT = { raiseErrors: true };
 async function callDirectly(t, handler) {
   const app = new App(await downUrl(t));
   return app.task("direct", (_input, { step }) => handler(step, app))();
-}
-
-async function savedBy({ id }, url) {
-  return (await (await fetch(`${url}/v1/jobs/${id}/saved`)).json()).values;
 }
 
 test("a step and a task can return `Promise.all` of functions that return nothing", async () => {
@@ -459,6 +455,6 @@ test("a saved wait has both names of a state", async () => {
 
   const job = await parent.enqueue();
   await app.drain(STRICT);
-  const [{ error }] = (await savedBy(job, broker.url)).late.outcomes;
+  const [{ error }] = (await savedBy(job)).late.outcomes;
   assert.deepEqual([error.state, error.state_name], ["scheduled", "delayed"]);
 });

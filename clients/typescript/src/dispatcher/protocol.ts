@@ -49,6 +49,8 @@ export interface Settlement {
   pause?: true;
   /** With `postpone`: the job runs early once the jobs with these ids have ended. */
   until?: string[];
+  /** With `postpone`: the job runs early once it gets a signal. */
+  on_signal?: true;
 }
 
 /** A POST that stores finished work under a lease: a save or a transaction. */

@@ -4,7 +4,7 @@ import { isError } from "../checks.js";
 import type { Log } from "../dispatcher/log.js";
 import { ACK, subjectOf, type JobFields, type Settlement } from "../dispatcher/protocol.js";
 import { Postpone, Retry } from "../errors.js";
-import { copyOutput, VALUE_MAX } from "../tasks/json.js";
+import { copyOutput, findExcess, VALUE_MAX } from "../tasks/json.js";
 import { describeFailure, STORED_MAX, summarize, UNDESCRIBABLE } from "./failure.js";
 import { failureSettlement, truncate } from "./handler.js";
 
@@ -54,7 +54,7 @@ function describeSafely(describe: () => string): string {
 /** A copy, because the ack is sent later. */
 export function storable(result: unknown): unknown {
   const copy = copyOutput(result, "result");
-  const bytes = Buffer.byteLength(JSON.stringify(copy));
-  if (bytes > VALUE_MAX) throw new RangeError(`the result has ${bytes} bytes of JSON, and the limit is ${VALUE_MAX}`);
+  const excess = findExcess(copy, "the result", VALUE_MAX);
+  if (excess) throw new RangeError(excess);
   return copy;
 }

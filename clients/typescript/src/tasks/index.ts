@@ -13,7 +13,8 @@ export { JobFailedError, JobHandle, ResultTimeoutError, ResultUnavailableError }
 export type { Progress, ResultOptions } from "./job.js";
 export type { ListedJob } from "./listing.js";
 export type { TaskOptions } from "./options.js";
-export type { ChildOptions, JobError, Step, StepOptions, StepWaitOptions } from "./step.js";
+export { SignalTimeoutError, type SignalResult } from "./signals.js";
+export type { ChildOptions, JobError, SignalOptions, Step, StepOptions, StepWaitOptions } from "./step.js";
 export type { Done } from "./steps/loop.js";
 export type { Context, EnqueueOptions, FollowUpOptions, OutboxEnqueueOptions, RunningJob, Task } from "./task.js";
 export type { DeadHandler, DeadJob } from "./worker/dead.js";

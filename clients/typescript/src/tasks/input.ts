@@ -26,9 +26,14 @@ export class InvalidInputError extends TypeError {
   readonly issues: readonly Issue[];
 
   constructor(task: string, issues: readonly Issue[]) {
-    super(`invalid input for the task ${task}: ${issues.map(formatIssue).join("; ")}`);
+    super(`invalid input for the task ${task}: ${formatIssues(issues, "input")}`);
     this.issues = issues;
   }
+}
+
+export function checkSchema(schema: unknown): void {
+  if (schema === undefined || "~standard" in (Object(schema) as object)) return;
+  throw new TypeError("schema must be a Standard Schema validator, such as one of zod 3.24 or later");
 }
 
 export interface Encoded {
@@ -72,7 +77,7 @@ export async function validate(
   const result = await schema["~standard"].validate(payload);
   if (!result.issues) return result.value;
 
-  const rejected = new Set(result.issues.map(locationOf));
+  const rejected = new Set(result.issues.map((issue) => locationOf(issue)));
   const hints = converted.map(conversionIssue).filter((hint) => rejected.has(locationOf(hint)));
   throw new InvalidInputError(task, [...result.issues, ...hints]);
 }
@@ -96,13 +101,14 @@ function valueAt(root: unknown, path: Path): unknown {
   return path.reduce((value, key) => (value as Record<PropertyKey, unknown> | undefined)?.[key], root);
 }
 
-function formatIssue(issue: Issue): string {
-  return `${locationOf(issue)}: ${issue.message}`;
+/** @param subject Names the value that the schema has rejected. */
+export function formatIssues(issues: readonly Issue[], subject: string): string {
+  return issues.map((issue) => `${locationOf(issue, subject)}: ${issue.message}`).join("; ");
 }
 
-function locationOf({ path = [] }: Issue): string {
+function locationOf({ path = [] }: Issue, subject = "input"): string {
   const keys = Array.from(path, (segment) => (typeof segment === "object" ? segment.key : segment));
-  return formatPath("input", keys);
+  return formatPath(subject, keys);
 }
 
 shareClasses({ InvalidInputError });

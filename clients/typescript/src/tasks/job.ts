@@ -5,13 +5,15 @@ import { nodesOf, type Client } from "../client/index.js";
 import type { CancelOptions, RetryOptions } from "../client/jobs.js";
 import { redirected } from "../client/redirect.js";
 import { Results } from "../client/results.js";
-import { ForbiddenError } from "../errors.js";
+import { ForbiddenError, InvalidRequestError, JobConflictError } from "../errors.js";
 import { isTransient, isUntrusted, send } from "../request.js";
 import { ROUNDED } from "../rounded.js";
 import { currentAttempt } from "../runner/attempt.js";
 import { shareClasses } from "../copies.js";
 import type { Job, JobState } from "../views.js";
+import { copyForReader, findExcess, VALUE_MAX } from "./json.js";
 import { GROUP } from "./options.js";
+import { checkSignalName, pathOfSignals, type SignalResult } from "./signals.js";
 import { blankJob, hasStatus, isOver, progressRequest } from "./statuses.js";
 
 export interface ResultOptions {
@@ -123,6 +125,36 @@ export class JobHandle<Result = unknown> {
     checkNoOptions(arguments[0]);
     const { value, ended, total } = await send<Progress<Value>>(nodesOf(this.client), progressRequest(this.id, GROUP));
     return { value, ended, total };
+  }
+
+  /**
+   * Sends a value to the job's `step.waitForSignal`, whether it is waiting yet or not. The first value of a name wins,
+   * so a repeat is safe. A dead job keeps the signal for its retry.
+   *
+   * @throws {JobConflictError} The job is done, canceled or dropped.
+   */
+  async signal(name: string, value?: unknown): Promise<SignalResult> {
+    checkNoOptions(arguments[2]);
+    checkSignalName(name);
+    const json = copyForReader(value, "signal");
+    const excess = findExcess(json, `the signal "${name}"`, VALUE_MAX);
+    if (excess) throw new InvalidRequestError(excess);
+
+    try {
+      const { accepted, value: first } = await send<SignalResult>(nodesOf(this.client), {
+        method: "POST",
+        path: `${pathOfSignals(this.id)}/${encodeURIComponent(name)}`,
+        query: { group: GROUP },
+        // The body can be any JSON value.
+        body: { toJSON: () => json },
+        onRounded: JSON.stringify,
+      });
+      return { accepted, value: first };
+    } catch (error) {
+      if (!(error instanceof JobConflictError)) throw error;
+      const { problem, code, status, job } = error;
+      throw new JobConflictError(problem, { code, status, job, remedy: "A job that has ended takes no signal." });
+    }
   }
 
   /**

@@ -22,6 +22,17 @@ export function copyOutput(value: unknown, subject: string): unknown {
   return new Copier(subject, undefined, true).copy(value);
 }
 
+/** As `copyOutput`, for a reader with a schema of its own. It converts what has `toJSON`, such as a `Date`. */
+export function copyForReader(value: unknown, subject: string): unknown {
+  return new Copier(subject, (it) => it.toJSON(), true).copy(value);
+}
+
+/** Says why a JSON value is too large, if it is. */
+export function findExcess(json: unknown, subject: string, max: number): string | undefined {
+  const bytes = Buffer.byteLength(JSON.stringify(json));
+  return bytes > max ? `${subject} has ${bytes} bytes of JSON, and the limit is ${max}` : undefined;
+}
+
 export function formatPath(subject: string, path: Path): string {
   return [subject, ...path.map(String)].join(".");
 }

@@ -1,6 +1,7 @@
 /** The options of a task, and the broker's settings that they stand for. */
 
 import { checkFlag, checkNames, isIntegerIn } from "../checks.js";
+import { checkSchema } from "./input.js";
 
 /** A worker declares these to the broker, which resets an option once no live worker of the app declares it. */
 export interface TaskOptions<Input = unknown> {
@@ -58,9 +59,7 @@ export function checkOptions(options: TaskOptions & { schema?: unknown }): void 
   ]);
   const { schema, timeoutMs = 1, debounceMs = 1 } = options;
 
-  if (schema !== undefined && !("~standard" in (Object(schema) as object))) {
-    throw new TypeError("schema must be a Standard Schema validator, such as one of zod 3.24 or later");
-  }
+  checkSchema(schema);
   if (!isIntegerIn(timeoutMs, 1, 2 ** 31 - 1))
     throw new RangeError("timeoutMs must be an integer from 1 to 2147483647");
   if (!isIntegerIn(debounceMs, 1)) throw new RangeError("debounceMs must be an integer of at least 1");

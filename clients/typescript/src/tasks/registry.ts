@@ -23,8 +23,8 @@ export class Registry {
   readonly deadHandlers: DeadHandler[] = [];
   /** The workers that are running, each with its option `tasks` and the tasks that it serves. */
   readonly workers = new Set<{ tasks?: readonly string[]; served: Definition[] }>();
-  /** The jobs that a drain has suspended in a wait, by their ids. A later drain may wake them. */
-  readonly waits = new Map<string, { group: string }>();
+  /** The jobs that a drain has suspended in a wait for other jobs, or for a signal without a timeout, by their ids. */
+  readonly waits = new Map<string, { group: string; isForSignal: boolean }>();
 
   constructor(given: unknown) {
     const name = given ?? undefined;

@@ -1,6 +1,7 @@
 /** The calls with which a job resumes, sleeps, and waits for other jobs. */
 
 import type { Next, ProvidedBy } from "../runner/middleware.js";
+import type { StandardSchema } from "./input.js";
 import type { JobFailedError, JobHandle, ResultTimeoutError, ResultUnavailableError } from "./job.js";
 import type { Done } from "./steps/loop.js";
 import type { EnqueueOptions, RunningJob, Stored, Task } from "./task.js";
@@ -8,7 +9,7 @@ import type { EnqueueOptions, RunningJob, Stored, Task } from "./task.js";
 /**
  * A retried or resumed job runs its function from the top, and skips each step whose name has a saved value.
  *
- * `sleep` and `wait` suspend the job, and so does a worker that is stopping. The step's promise then never settles, so
+ * A sleep or a wait suspends the job, and so does a worker that is stopping. The step's promise then never settles, so
  * no `catch` or `finally` around it runs.
  */
 export interface Step {
@@ -52,6 +53,13 @@ export interface Step {
     options?: StepWaitOptions<ReturnsExceptions>,
   ): Promise<ResultsOf<Jobs, true extends ReturnsExceptions ? JobError : never>>;
   /**
+   * Returns the value that `JobHandle.signal` has sent under the name `signal`, even before the job came here.
+   * Meanwhile, it holds no slot. Without a schema, the value's type is not checked.
+   *
+   * @throws {SignalTimeoutError} It has not arrived within `timeoutMs`.
+   */
+  waitForSignal<Value = unknown>(name: string, signal: string, options?: SignalOptions<Value>): Promise<Value>;
+  /**
    * Calls `round` with a JSON state, and again with each state that it returns, until it returns `step.done(value)`.
    *
    * A round ends when the children that it has started have ended. Its steps are then dropped, and the next reuses their names.
@@ -85,6 +93,13 @@ export interface StepWaitOptions<ReturnsExceptions extends boolean = boolean> {
   timeoutMs?: number;
   /** Returns the error of each job without a result in its place. */
   returnExceptions?: ReturnsExceptions;
+}
+
+export interface SignalOptions<Value = unknown> {
+  /** Validates and converts the value. One that it rejects makes the job dead. */
+  schema?: StandardSchema<unknown, Value>;
+  /** Counts from when the job first came here; no limit by default. */
+  timeoutMs?: number;
 }
 
 /** Why a job has no result. */

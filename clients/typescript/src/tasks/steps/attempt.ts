@@ -4,9 +4,11 @@ import { types } from "node:util";
 
 import { checkFlag, checkNames, checkNoOptions, checkNoTimestamp, DELAY_MAX_MS } from "../../checks.js";
 import { surround, type Middleware } from "../../runner/middleware.js";
+import { checkSchema } from "../input.js";
 import { JobHandle, ResultTimeoutError } from "../job.js";
 import { CHILD_OPTIONS, childOf } from "../producer.js";
-import type { ChildOptions, Step, StepOptions, StepWaitOptions } from "../step.js";
+import { checkSignalName } from "../signals.js";
+import type { ChildOptions, SignalOptions, Step, StepOptions, StepWaitOptions } from "../step.js";
 import { checkCount, digestOf } from "./children.js";
 import { enclosure, type RunningStep } from "./enclosure.js";
 import type { Host } from "./host.js";
@@ -15,6 +17,7 @@ import { findOutcomes, isPermanent, restore, setOutcomes, type Outcome } from ".
 import { Refusal } from "./refusal.js";
 import { Run, type Ending, type Perform, type Result } from "./run.js";
 import { toJson, type Forms, type SavedValues } from "./saved/index.js";
+import { awaitSignal } from "./signals.js";
 import { awaitOutcomes } from "./wait.js";
 
 export class Steps implements Step {
@@ -69,6 +72,23 @@ export class Steps implements Step {
     return this.#run.watchPause(name, this.#wait(name, jobs, options));
   }
 
+  waitForSignal<T>(name: string, signal: string, options?: SignalOptions<T>): Promise<T> {
+    return this.#run.watchPause(name, this.#waitForSignal(name, signal, options));
+  }
+
+  async #waitForSignal<T>(name: string, signal: string, options: SignalOptions<T> = {}): Promise<T> {
+    if (typeof signal !== "string") throw new TypeError("expected the name of a step, and then that of a signal");
+    checkSignalName(signal);
+    checkNames(options, ["schema", "timeoutMs"]);
+    const { schema, timeoutMs = Infinity } = options;
+    checkSchema(schema);
+    checkTimeout(timeoutMs);
+
+    return await this.#run.step<"signal", T>(name, "signal", (turn, saved) =>
+      awaitSignal(this.#run, this.#host, turn, saved, { signal, schema, timeoutMs }),
+    );
+  }
+
   async #sleepFor(name: string, delayMs: number, surplus: unknown): Promise<void> {
     checkNoOptions(surplus);
     // A delay that is computed from a date is negative once the job resumes.
@@ -108,9 +128,7 @@ export class Steps implements Step {
     checkNames(options, ["timeoutMs", "returnExceptions"]);
     const { timeoutMs = Infinity, returnExceptions = false } = options;
     checkFlag("returnExceptions", returnExceptions);
-    // A timeout that is computed from a date can be negative once the job resumes.
-    if (!(timeoutMs >= -Infinity)) throw new RangeError(`timeoutMs must be a number, not ${timeoutMs}`);
-    checkNoTimestamp("timeoutMs", timeoutMs);
+    checkTimeout(timeoutMs);
 
     const jobs: unknown[] = Array.isArray(given) ? [...(given as unknown[])] : [given];
     if (!jobs.every((job) => job instanceof JobHandle)) {
@@ -273,6 +291,12 @@ export class Steps implements Step {
     });
     return ids.map((id) => this.#host.handleOf(id) as JobHandle<T>);
   }
+}
+
+/** A timeout that is computed from a date can be negative once the job resumes. */
+function checkTimeout(timeoutMs: number): void {
+  if (!(timeoutMs >= -Infinity)) throw new RangeError(`timeoutMs must be a number, not ${timeoutMs}`);
+  checkNoTimestamp("timeoutMs", timeoutMs);
 }
 
 /** The children of a `map` are matched by position. The values of 0.5.0 have no digest. */

@@ -15,6 +15,13 @@ export interface Start {
   options: ChildOptions;
 }
 
+/** A signal that a job has got. */
+export interface Signal {
+  value: unknown;
+  /** The saved name of the step that has used it. */
+  used_by: string | null;
+}
+
 export interface Host extends Storage {
   readonly job: RunningJob;
   /** The application's functions that the attempt calls. */
@@ -39,6 +46,7 @@ export interface Host extends Storage {
   /** Stores children together with the value of their step, and returns their ids. Nothing means that it must be repeated later. */
   start(start: Start): Promise<string[] | undefined>;
   handleOf(id: string): JobHandle;
+  readSignal(name: string): Promise<Signal | undefined>;
   /** Whether every job in the saved value `waiting_for` has ended. It reads none of their results. */
   haveAllEnded(): Promise<boolean>;
   /** As `readStatuses`. A host that cannot suspend waits up to `timeoutMs` for the ends of the jobs. */

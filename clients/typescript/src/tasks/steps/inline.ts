@@ -1,7 +1,10 @@
 /** The steps of a task that is called directly. They need no broker: children run at once, and nothing sleeps. */
 
+import { AsyncLocalStorage } from "node:async_hooks";
+
 import { isError } from "../../checks.js";
 import type { Client } from "../../client/index.js";
+import { shared } from "../../copies.js";
 import { Reject } from "../../errors.js";
 import { Publish } from "../../message.js";
 import { summarize } from "../../runner/failure.js";
@@ -10,8 +13,9 @@ import type { Job } from "../../views.js";
 import { errorOf, JobHandle } from "../job.js";
 import { blankJob, readStatuses } from "../statuses.js";
 import type { RunningJob } from "../task.js";
-import type { Host, Start } from "./host.js";
+import type { Host, Signal, Start } from "./host.js";
 import { NOTHING_SAVED, type Read } from "./saved/index.js";
+import type { Save } from "./saved/pending.js";
 
 export class DirectCall implements Host {
   /** Set before the function is called. */
@@ -24,6 +28,9 @@ export class DirectCall implements Host {
   readonly provided: unknown;
   readonly #client: Client;
   readonly #children = new Map<string, InlineJob>();
+  readonly #signals = suppliedSignals.getStore();
+  /** The step that has used each signal. */
+  readonly #users = new Map<string, string>();
 
   constructor(client: Client, provided: unknown) {
     this.#client = client;
@@ -34,7 +41,8 @@ export class DirectCall implements Host {
     return Promise.resolve(NOTHING_SAVED);
   }
 
-  write(): Promise<void> {
+  write({ used_signals = {} }: Save): Promise<void> {
+    for (const [signal, step] of Object.entries(used_signals)) this.#users.set(signal, step);
     return Promise.resolve();
   }
 
@@ -66,6 +74,12 @@ export class DirectCall implements Host {
 
   handleOf(id: string): JobHandle {
     return this.#children.get(id) as InlineJob;
+  }
+
+  readSignal(name: string): Promise<Signal | undefined> {
+    const text = this.#signals?.get(name);
+    if (text === undefined) return Promise.resolve(undefined);
+    return Promise.resolve({ value: JSON.parse(text) as unknown, used_by: this.#users.get(name) ?? null });
   }
 
   haveAllEnded(): Promise<boolean> {
@@ -116,6 +130,9 @@ function successOf(result: unknown): Partial<Job> {
 function deathOf(error: unknown): Partial<Job> {
   return { ...DEAD, cause: error instanceof Reject ? "rejected" : "nacked", last_error: summarize(error) };
 }
+
+/** The JSON of the signals that `withSignals` supplies, by name. */
+export const suppliedSignals = shared("suppliedSignals", () => new AsyncLocalStorage<Map<string, string>>());
 
 const DONE = { state: "acked", state_name: "done" } as const;
 const DEAD = { state: "dead", state_name: "dead" } as const;

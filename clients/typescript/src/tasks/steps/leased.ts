@@ -11,10 +11,11 @@ import { StepRequests } from "../../runner/step-requests.js";
 import type { Job } from "../../views.js";
 import { JobHandle, type Progress } from "../job.js";
 import type { Encoded } from "../producer.js";
+import { pathOfSignals } from "../signals.js";
 import { progressRequest, readStatuses } from "../statuses.js";
 import type { RunningJob } from "../task.js";
 import { ancestorOf, ANCESTORS } from "./children.js";
-import type { Host, Start } from "./host.js";
+import type { Host, Signal, Start } from "./host.js";
 import { Refusal } from "./refusal.js";
 import { NOTHING_SAVED, type Read, type ReadQuery } from "./saved/index.js";
 import type { Save } from "./saved/pending.js";
@@ -131,6 +132,16 @@ export class LeasedJob implements Host {
 
   handleOf(id: string): JobHandle {
     return new JobHandle(this.#client, id);
+  }
+
+  async readSignal(name: string): Promise<Signal | undefined> {
+    const { id, group } = this.#attempt.fields;
+    const onRounded = (digits: string): never => {
+      const problem = `JavaScript cannot hold the integer ${digits.slice(0, 40)} in the signal "${name}"`;
+      throw new Refusal(`${problem}; send it as a string`);
+    };
+    const request: Request = { method: "GET", path: pathOfSignals(id), query: { group, name }, onRounded };
+    return (await this.#requests.send<{ signals: Signal[] }>("read a signal", request)).signals[0];
   }
 
   async haveAllEnded(): Promise<boolean> {

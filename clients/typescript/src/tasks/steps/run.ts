@@ -18,6 +18,7 @@ import { hiddenName, Scope } from "./saved/names.js";
 import { SavedValues, type Digests, type Form, type Forms } from "./saved/index.js";
 import type { SaveOptions } from "./saved/pending.js";
 import { Skips } from "./skips.js";
+import { findConflict, suspensionOf } from "./suspension.js";
 import { hasTransaction } from "./transactions.js";
 import { Turns, type Pause, type Turn } from "./turns.js";
 import { Writes } from "./writes.js";
@@ -490,23 +491,13 @@ export class Run {
     return forever();
   }
 
-  /** Suspends the job, unless `isSkipped`. A job has one delay, and one set of jobs that wakes it. */
-  #handlePauses(pauses: Pause[], awaited: Turn[], { isSkipped = false }: Pause): void {
-    const [first, second] = awaited;
-    if (first && second) {
-      const problem = `the job cannot sleep or wait in "${first.name}" and in "${second.name}" at once`;
-      this.fail(new Refusal(`${problem}; pass all jobs to one wait, and give that a timeoutMs`));
-    }
-    if (isSkipped) return;
-    // No other step is open or has ended since this one began, so its rival is no step.
-    if (first?.isRaced) {
-      const problem = `the step "${first.name}" suspends the job, which would discard the timer or other rival in its race`;
-      this.fail(new Refusal(`${problem}; give a wait its own timeoutMs, and a sleep a shorter duration`));
-    }
+  /** Suspends the job, unless the pause that ends first is skipped. */
+  #handlePauses(pauses: Pause[], awaited: Turn[], first: Pause): void {
+    const conflict = findConflict(awaited, first);
+    if (conflict) this.fail(conflict);
+    if (first.isSkipped) return;
 
-    const untilMs = Math.min(...pauses.map((pause) => pause.untilMs));
-    const delay_ms = Math.ceil(Math.max(untilMs - Date.now(), 0));
-    this.#suspension ??= { action: "postpone", delay_ms, until: pauses.findLast(({ jobs }) => jobs)?.jobs };
+    this.#suspension ??= suspensionOf(pauses);
     this.#host.leaveFunction?.();
   }
 

@@ -26,11 +26,13 @@ export interface Pause {
   wakeAtMs: number;
   /** The ids of the jobs whose ends wake it. */
   jobs?: string[];
+  /** Set if a signal wakes it. */
+  isForSignal?: true;
   /** Set if the pause ends instead of suspending the job. */
   isSkipped?: boolean;
 }
 
-/** Gets all pauses, the turns that cannot have lost a race, and the one that ends first. */
+/** Gets all pauses in the order of their steps, the turns that cannot have lost a race, and the one that ends first. */
 type OnPaused = (pauses: Pause[], awaited: Turn[], first: Pause) => void;
 
 /** One step, from its call until the function has its result. */
@@ -374,7 +376,8 @@ export class Turns {
     const [turn, first] = paused.reduce((a, b) => (b[1].untilMs < a[1].untilMs ? b : a));
     const awaited = paused.filter(([{ handovers }]) => handovers === this.#handovers).map(([it]) => it);
     const act = (): void => {
-      this.#onPaused([...this.#paused.values()], awaited, first);
+      const pauses = [...this.#open].flatMap((it) => this.#paused.get(it) ?? []);
+      this.#onPaused(pauses, awaited, first);
       if (first.isSkipped) this.#wake(turn);
     };
 

@@ -9,6 +9,7 @@ import type { Host } from "./host.js";
 import type { Run } from "./run.js";
 import { hiddenName, WAITING_FOR } from "./saved/names.js";
 import { outcomeOf, type Outcome } from "./saved/outcomes.js";
+import { pauseUntil } from "./suspension.js";
 import type { Turn } from "./turns.js";
 
 /** Returns the outcomes of jobs when they have ended, or at the timeout. The job may be suspended instead. */
@@ -37,7 +38,7 @@ export async function awaitOutcomes(
   const isListed = (ids: string[]): boolean =>
     String(ids.toSorted()) === String((saved.get(WAITING_FOR) as string[] | undefined)?.sort());
 
-  for (let intervalMs = RECHECK_MIN_MS; ; intervalMs = Math.min(2 * intervalMs, RECHECK_MAX_MS)) {
+  for (let checks = 0; ; checks++) {
     const isLate = Date.now() >= deadline;
     let awaited = given;
 
@@ -55,14 +56,6 @@ export async function awaitOutcomes(
       awaited = [...ids, ...given];
     }
 
-    const untilMs = Math.min(deadline, Date.now() + FOREVER_MS);
-    const wakeAtMs = Math.min(Date.now() + intervalMs, untilMs);
-    await turns.pause(turn, { untilMs, wakeAtMs, jobs: [...new Set(awaited)].slice(0, BATCH_MAX) });
+    await turns.pause(turn, { ...pauseUntil(deadline, checks), jobs: [...new Set(awaited)].slice(0, BATCH_MAX) });
   }
 }
-
-/** The delay of a wait without a timeout, which the broker ends. */
-const FOREVER_MS = 10 * 365 * 86_400_000;
-/** The bounds on the interval at which a wait checks its jobs while other steps keep the job running. */
-const RECHECK_MIN_MS = 250;
-const RECHECK_MAX_MS = 10_000;

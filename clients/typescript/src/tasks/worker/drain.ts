@@ -19,7 +19,7 @@ import { taskNames, TaskWorker, type RunOptions } from "./index.js";
 export interface DrainOptions extends Pick<RunOptions, "tasks" | "logger"> {
   /** 1 by default. */
   concurrency?: number;
-  /** Also runs delayed jobs and retries at once, and ends sleeps and pauses with a duration, so that every job ends. */
+  /** Also runs delayed jobs and retries at once, and ends sleeps, timeouts of signals, and pauses with a duration. */
   skipDelays?: boolean;
   /**
    * Stops at the first failed attempt, settles it as usual, and throws its error; true by default.
@@ -116,6 +116,9 @@ async function untilNothingIsDue(
 async function wakeParents(client: Client, waits: Waits): Promise<boolean> {
   const woken = await Promise.all(
     [...waits].map(async ([id, wait]) => {
+      // A signal wakes its job in the commit that stores it.
+      if (wait.isForSignal) return false;
+
       const progress = await unlessMissing(send<Progress>(nodesOf(client), progressRequest(id, wait.group)));
       if (progress && progress.ended < progress.total) return false;
 
@@ -150,7 +153,7 @@ function hasNothingDue(
   return reasons.length > 0 && reasons.every((reason) => reason === "key_order" || reason === "unique_job");
 }
 
-/** Returns the first job that was delayed. A job that waits for others would only wait again. */
+/** Returns the first job that was delayed. A job that waits for others, or for ever, would only wait again. */
 async function skipDelaysOf(client: Client, topic: string, waits: Waits): Promise<Job | undefined> {
   const jobs = [];
   for (const state of ["delayed", "retrying"] as const) {

@@ -19,6 +19,7 @@ import { GROUP, hasExclusiveKeys } from "../options.js";
 import type { Registry } from "../registry.js";
 import { Steps } from "../steps/attempt.js";
 import { LeasedJob } from "../steps/leased.js";
+import { needsSignal } from "../steps/suspension.js";
 import type { Definition } from "../task.js";
 import { deadLetterInfo, deadLetterWork } from "./dead.js";
 import { declarationOf } from "./declaration.js";
@@ -208,7 +209,8 @@ export class TaskWorker {
     const repeats = new Repeats();
     const onFinished: RunnerOptions["onFinished"] = (job, settlement) => {
       if (!this.#drain) return;
-      if (settlement.until) registry.waits.set(job.id, { group: job.group });
+      const isForSignal = needsSignal(settlement);
+      if (settlement.until ?? isForSignal) registry.waits.set(job.id, { group: job.group, isForSignal });
       else registry.waits.delete(job.id);
 
       const error = repeats.count(job, settlement);

@@ -13,6 +13,7 @@ import * as errors from "../../../errors.js";
 import { InvalidInputError } from "../../input.js";
 import { JobFailedError, ResultTimeoutError, ResultUnavailableError } from "../../job.js";
 import { copyAsJson, VALUE_MAX } from "../../json.js";
+import { SignalTimeoutError } from "../../signals.js";
 
 export interface SavedError {
   /** The name of its class, or "" for a thrown value that is no error, which is then the attribute `value`. */
@@ -167,7 +168,14 @@ function nameOf({ constructor }: object): string {
 }
 
 function knownClass(name: string): Class | undefined {
-  const own = { ...errors, InvalidInputError, JobFailedError, ResultTimeoutError, ResultUnavailableError };
+  const own = {
+    ...errors,
+    InvalidInputError,
+    JobFailedError,
+    ResultTimeoutError,
+    ResultUnavailableError,
+    SignalTimeoutError,
+  };
   return Reflect.get(BUILT_IN.includes(name) ? globalThis : Object.assign(Object.create(null), own), name) as Class;
 }
 

@@ -1,7 +1,7 @@
 /** The saved values of a job, as one attempt reads and changes them. It reads only as many as it needs. */
 
 import { isObject } from "../../../checks.js";
-import { copyOutput, VALUE_MAX } from "../../json.js";
+import { copyOutput, findExcess, VALUE_MAX } from "../../json.js";
 import type { SavedError } from "./errors.js";
 import { hiddenName, isStepName } from "./names.js";
 import { Pending, type Save, type SaveOptions } from "./pending.js";
@@ -222,6 +222,8 @@ interface Fields {
   children: { ids: string[]; digest?: string };
   /** Only 0.5.0 has saved `parts`. */
   wait: { outcomes?: unknown[]; pages?: number; parts?: number };
+  /** It is still waiting unless it has `value` or `timed_out`. */
+  signal: { signal: string; until: number | null; value?: unknown; timed_out?: true };
   loop: { state?: unknown; done?: unknown };
   error: SavedError;
   /** The step has no result, and runs again. */
@@ -258,9 +260,9 @@ export function toJson(name: string, value: unknown): unknown {
     throw new Refusal(`"${name}" cannot be saved: ${(error as Error).message}`);
   }
 
-  const bytes = Buffer.byteLength(JSON.stringify(copy));
-  if (bytes <= VALUE_MAX) return copy;
-  throw new Refusal(`the value of "${name}" has ${bytes} bytes of JSON, and the limit is ${VALUE_MAX}`);
+  const excess = findExcess(copy, `the value of "${name}"`, VALUE_MAX);
+  if (excess) throw new Refusal(excess);
+  return copy;
 }
 
 function isTagged(value: unknown): value is { $step: unknown } {

@@ -6,6 +6,8 @@ export interface Save {
   pages?: Record<string, unknown>;
   drop?: string[];
   advanced?: true;
+  /** The step that has used each signal. */
+  used_signals?: Record<string, string>;
 }
 
 /** What is stored together with a value. */
@@ -14,6 +16,8 @@ export interface SaveOptions {
   drop?: string;
   /** Set for the first value of a `run` step, which gives the job all its attempts again. */
   isAdvance?: boolean;
+  /** The name of the signal that the step is the first to use. */
+  usedSignal?: string;
 }
 
 export type Change = SaveOptions & { text: string; isPage?: boolean };
@@ -40,15 +44,18 @@ export class Pending {
     const save: Save = { values: Object.create(null) as Save["values"] };
     let bytes = 0;
     let count = 0;
-    for (const [name, { text, isPage, drop, isAdvance }] of this.#changes) {
+    for (const [name, { text, isPage, drop, isAdvance, usedSignal }] of this.#changes) {
       const isFirst = bytes === 0;
-      bytes += Buffer.byteLength(JSON.stringify([name, drop ?? ""])) + Buffer.byteLength(text);
-      count += drop === undefined ? 1 : 2;
+      bytes +=
+        Buffer.byteLength(JSON.stringify([name, drop ?? "", usedSignal && [usedSignal, name]])) +
+        Buffer.byteLength(text);
+      count += (drop ?? usedSignal) === undefined ? 1 : 2;
       if (!isFirst && (bytes > SAVE_BYTES_MAX || count > SAVE_ITEMS_MAX)) break;
 
       (isPage ? (save.pages ??= {}) : save.values)[name] = JSON.parse(text);
       if (drop !== undefined) (save.drop ??= []).push(drop);
       if (isAdvance) save.advanced = true;
+      if (usedSignal) save.used_signals = { ...save.used_signals, [usedSignal]: name };
       this.#changes.delete(name);
     }
     return save;
