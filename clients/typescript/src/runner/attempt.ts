@@ -95,7 +95,11 @@ export class Attempt extends Stoppable {
   }
 
   get steps(): Steps {
-    return (this.#steps ??= this.#services.newSteps(this));
+    if (this.#steps) return this.#steps;
+    this.#steps = this.#services.newSteps(this);
+    // A timer that the function has left behind must not add to the job's output.
+    if (this.#hasReturned) void this.#steps.close();
+    return this.#steps;
   }
 
   get isInFunction(): boolean {
@@ -114,6 +118,11 @@ export class Attempt extends Stoppable {
   endFunction(): Promise<Settlement | undefined> | undefined {
     this.#leaveFunction = undefined;
     return this.#steps?.finish();
+  }
+
+  /** Follows its middleware. It returns a promise if there is output left to save. */
+  closeSteps(): Promise<void> | undefined {
+    return this.#steps?.close();
   }
 
   /** The error with which the attempt fails if its function has thrown this one. */

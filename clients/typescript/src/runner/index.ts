@@ -129,7 +129,12 @@ export class Runner {
 
     let result;
     try {
-      result = await surround(task.middleware, job, () => callFunction(attempt));
+      try {
+        result = await surround(task.middleware, job, () => callFunction(attempt));
+      } finally {
+        const closing = attempt.closeSteps();
+        if (closing) await closing;
+      }
     } catch (error) {
       throw attempt.stopReason ?? error;
     } finally {

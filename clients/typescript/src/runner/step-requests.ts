@@ -70,7 +70,7 @@ export class StepRequests {
   send<T>(action: string, request: Request, queued?: () => object[]): Promise<T> {
     const options = { hasConnected: true, signal: this.signal };
     const sending = this.#repeat(action, () => send<T>(nodesOf(this.#client), { ...request, ...options }));
-    return waitForBroker(this.#attempt, sending, () => unstored(request, queued));
+    return waitForBroker(this.#attempt, sending, () => unstored(this.#attempt, request, queued));
   }
 
   /** Repeats `request` until the broker has taken or refused it. `action` completes the sentence "cannot ...". */
@@ -114,15 +114,16 @@ export class StepRequests {
 }
 
 /** The finished work that depends on a request, or nothing if the job does not wait for it. */
-function unstored({ path, query, body = {} }: Request, queued?: () => object[]): Write[] | undefined {
+function unstored(attempt: Attempt, { path, query, body = {} }: Request, queued?: () => object[]): Write[] | undefined {
   if (query?.settle !== "save") return [];
   const bodies = [body, ...(queued?.() ?? [])];
-  return bodies.every(isProgress) ? undefined : bodies.map((it) => ({ path, query, body: it }));
+  const isAwaited = bodies.some((it) => hasStep(it) || ("output" in it && !attempt.isInFunction));
+  return isAwaited ? bodies.map((it) => ({ path, query, body: it })) : undefined;
 }
 
-/** Progress is saved in the background, while the job runs. */
-function isProgress({ values = {}, pages }: { values?: object; pages?: object }): boolean {
-  return !pages && String(Object.keys(values)) === "progress";
+/** Progress and output are saved in the background, while the job runs. */
+function hasStep({ values = {}, pages }: { values?: object; pages?: object }): boolean {
+  return pages !== undefined || Object.keys(values).some((name) => name !== "progress");
 }
 
 /** An enqueue takes a response that is not a broker's for a wrong URL, but this URL has just delivered the job. */

@@ -8,6 +8,7 @@ export type { LogFields, Logger } from "../dispatcher/log.js";
 export { Postpone, Reject, Retry } from "../errors.js";
 export type { Middleware, Next, Outcome } from "../runner/middleware.js";
 export { App, type AppOptions } from "./app.js";
+export type { EventsOptions, JobEvent } from "./events.js";
 export { InvalidInputError, type StandardSchema } from "./input.js";
 export { JobFailedError, JobHandle, ResultTimeoutError, ResultUnavailableError } from "./job.js";
 export type { Progress, ResultOptions } from "./job.js";

@@ -11,6 +11,7 @@ import { ROUNDED } from "../rounded.js";
 import { currentAttempt } from "../runner/attempt.js";
 import { shareClasses } from "../copies.js";
 import type { Job, JobState } from "../views.js";
+import { readEvents, type EventsOptions, type JobEvent } from "./events.js";
 import { copyForReader, findExcess, VALUE_MAX } from "./json.js";
 import { GROUP } from "./options.js";
 import { checkSignalName, pathOfSignals, type SignalResult } from "./signals.js";
@@ -125,6 +126,16 @@ export class JobHandle<Result = unknown> {
     checkNoOptions(arguments[0]);
     const { value, ended, total } = await send<Progress<Value>>(nodesOf(this.client), progressRequest(this.id, GROUP));
     return { value, ended, total };
+  }
+
+  /**
+   * Yields what the job has emitted and how its state changes, from the beginning or `after` an event, until its end.
+   * It outlasts outages, and yields each event once. The type of the values is not checked.
+   *
+   * @throws {NotFoundError} The job is unknown, or its events are no longer retained.
+   */
+  events<Value = unknown>(options: EventsOptions = {}): AsyncGenerator<JobEvent<Value>, void> {
+    return readEvents(nodesOf(this.client), this.id, options) as AsyncGenerator<JobEvent<Value>, void>;
   }
 
   /**

@@ -16,7 +16,7 @@ export interface Step {
   /**
    * Calls a function, and saves its value as JSON of up to 1 MiB. Its exception is saved only if a later step begins.
    *
-   * The function runs again if its worker fails before the save. Inside it, only `save`, `load` and `progress` work.
+   * The function runs again if its worker fails before the save. It can call `save`, `load`, `progress` and `emit`.
    */
   run<Result>(name: string, action: () => Result): Promise<Stored<Awaited<Result>>>;
   /** As the other form, inside a middleware that ends before the save, such as one that provides a transaction. */
@@ -78,6 +78,12 @@ export interface Step {
   load<Value = unknown>(name: string): Promise<Value | undefined>;
   /** Reports a value for `JobHandle.progress`. It is saved in the background, at most once a second. */
   progress(value: unknown): void;
+  /**
+   * Adds a JSON value of up to 1 MiB to the output that `JobHandle.events` reads. It is saved in the background.
+   *
+   * A job with steps can call it only inside the function of `run`.
+   */
+  emit(value: unknown): void;
 }
 
 export interface StepOptions<Returned = unknown> {

@@ -35,7 +35,7 @@ export interface RunningJob extends Context {
   readonly isLastAttempt: boolean;
   /** A copy of the input as it was sent, before any schema. It is the job's text if that is not JSON. */
   readonly input: unknown;
-  /** Lets the task's function resume, sleep, report progress, and wait for other jobs. */
+  /** Lets the task's function resume, sleep, report progress and output, and wait for signals and other jobs. */
   readonly step: Step;
 }
 
@@ -192,6 +192,6 @@ async function callDirectly(task: Definition, registry: Registry, host: DirectCa
     return await handler(output, isLacking ? withoutProvided(job) : job);
   } finally {
     host.isInFunction = false;
-    await step.finish();
+    await step.finish().finally(() => step.close());
   }
 }

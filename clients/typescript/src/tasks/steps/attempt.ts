@@ -10,7 +10,7 @@ import { CHILD_OPTIONS, childOf } from "../producer.js";
 import { checkSignalName } from "../signals.js";
 import type { ChildOptions, SignalOptions, Step, StepOptions, StepWaitOptions } from "../step.js";
 import { checkCount, digestOf } from "./children.js";
-import { enclosure, type RunningStep } from "./enclosure.js";
+import { enclosure, runningStepOf, type RunningStep } from "./enclosure.js";
 import type { Host } from "./host.js";
 import { Done, loop } from "./loop.js";
 import { findOutcomes, isPermanent, restore, setOutcomes, type Outcome } from "./saved/outcomes.js";
@@ -46,8 +46,16 @@ export class Steps implements Step {
     const checks = this.#run.checksOf(action);
     const call = async (fullName: string): Promise<Result> => {
       this.#host.beginStep?.(this.#run.hasUnsavedWork);
-      const value = await this.#call(fullName, action as () => unknown, options.use);
-      return { form: { $step: "value", value }, value, isAdvance: true };
+      const running: RunningStep = { steps: this, name: fullName };
+      try {
+        const value = await this.#call(running, action as () => unknown, options.use);
+        this.#run.output.end(running);
+        return { form: { $step: "value", value }, value, isAdvance: true };
+      } catch (error) {
+        const discarding = this.#run.output.discard(running);
+        if (discarding) await discarding;
+        throw error;
+      }
     };
     const perform: Perform<"value"> = async (turn, saved) => {
       if (saved) return this.#run.replay(turn, saved, saved.value);
@@ -188,6 +196,14 @@ export class Steps implements Step {
     }
   }
 
+  emit(value: unknown): void {
+    try {
+      this.#run.output.emit(value, runningStepOf(this));
+    } catch (error) {
+      throw this.#run.fail(error);
+    }
+  }
+
   /** Makes the job dead, and returns the error to throw. */
   refuse(problem: string): unknown {
     return this.#run.fail(new Refusal(problem));
@@ -200,17 +216,31 @@ export class Steps implements Step {
 
   /** Call it when the function has ended or was left. See `Run.finish`. */
   finish(): ReturnType<Run["finish"]> {
+    // An outage must not stop a job that has only its output left to save.
+    if (this.#run.output.hasUnsent) this.#host.beginStep?.(this.#run.hasUnsavedWork);
     return this.#run.finish();
   }
 
+  /** Call it when the middleware has ended too. It returns a promise if there is output left to save. */
+  close(): Promise<void> | undefined {
+    const { output, hasUnsavedWork } = this.#run;
+    const close = this.#host.close.bind(this.#host);
+    output.close();
+    if (output.hasUnsent) {
+      this.#host.beginStep?.(hasUnsavedWork);
+      return output.drain().finally(close);
+    }
+    close();
+    return undefined;
+  }
+
   /** Checks the value inside the step's middleware, so that a transaction there rolls back if it cannot be saved. */
-  #call(name: string, action: (job?: object) => unknown, use: Middleware | undefined): Promise<unknown> {
-    const running: RunningStep = { steps: this, name };
+  #call(running: RunningStep, action: (job?: object) => unknown, use: Middleware | undefined): Promise<unknown> {
     const call = async (): Promise<unknown> => {
       const result = await (use ? action(running.job) : action());
       // A function that was told to stop may have returned without doing its work.
       this.#host.throwIfStopped();
-      return toJson(name, result);
+      return toJson(running.name, result);
     };
     if (!use) return enclosure.run(running, call);
 

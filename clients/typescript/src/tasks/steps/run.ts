@@ -6,10 +6,11 @@ import { setImmediate as nextTurn } from "node:timers/promises";
 import { RELEASE, type Settlement } from "../../dispatcher/protocol.js";
 import { Captures } from "./captures.js";
 import { checkReplay, Cursors } from "./cursors.js";
-import { enclosure, type RunningStep } from "./enclosure.js";
+import { enclosure, runningStepOf } from "./enclosure.js";
 import { restoreError } from "./saved/errors.js";
 import { currentBranch, errorForm, Failures, unrestorable, type Unsaved } from "./failures.js";
 import type { Host } from "./host.js";
+import { Output } from "./output.js";
 import { Overtakes } from "./overtakes.js";
 import { Reporter } from "./progress.js";
 import { follow, watchForRace } from "./races.js";
@@ -48,6 +49,7 @@ export type Perform<Kind extends StepKind> = (turn: Turn, saved: Forms[Kind] | u
 export class Run {
   readonly saved: SavedValues;
   readonly reporter: Reporter;
+  readonly output: Output;
   readonly turns = new Turns(this.#handlePauses.bind(this));
   readonly overtakes: Overtakes;
   /** The checks of the loops that are in a round. Each makes the job dead if a resume would lose something. */
@@ -77,6 +79,7 @@ export class Run {
     this.saved = new SavedValues(host);
     this.#skips = new Skips(this.saved, this.#root);
     this.reporter = new Reporter(this.saved);
+    this.output = new Output(this.saved);
     this.overtakes = new Overtakes(this.saved, this.turns);
   }
 
@@ -95,7 +98,7 @@ export class Run {
 
   /** Whether a step would repeat if the run ended now. While it finishes, a step's rejection may await its settlement. */
   readonly hasUnsavedWork = (): boolean =>
-    this.#isFinishing || this.turns.hasOpenSteps || this.#failures.hasUnsavedError;
+    this.#isFinishing || this.output.isDraining || this.turns.hasOpenSteps || this.#failures.hasUnsavedError;
 
   /** Calls `perform` with the step's saved form, if it has one. That ends the turn through another method here. */
   step<Kind extends StepKind, T>(name: string, kind: Kind, perform: Perform<Kind>, checks?: Checks): Promise<T> {
@@ -308,7 +311,7 @@ export class Run {
   async save(given: string, encode: (name: string) => unknown): Promise<void> {
     const { scope } = this;
     if (!this.#mayCall(given, scope)) return forever();
-    const isInsideStep = this.#runningStep() !== undefined;
+    const isInsideStep = runningStepOf(this.#owner) !== undefined;
 
     const isSaved = await this.#whileBusy(async () => {
       const name = this.#claim(given, "save");
@@ -347,7 +350,7 @@ export class Run {
       await this.#skips.read();
       const saved = this.saved.find(name, "value");
       if (saved) this.reporter.skip(name);
-      if (!this.#runningStep()) this.#cursors.load(name, saved?.value);
+      if (!runningStepOf(this.#owner)) this.#cursors.load(name, saved?.value);
       return saved?.value;
     });
   }
@@ -385,7 +388,6 @@ export class Run {
     } finally {
       this.#isFinishing = false;
     }
-    this.#host.close();
 
     if (this.#fault) throw this.#fault.error;
     return this.#suspension;
@@ -399,27 +401,24 @@ export class Run {
   /** Returns false if the job is suspended, or the round has ended. The function of a running step goes on until it has finished. */
   #mayCall(name: unknown, scope: Scope): boolean {
     if (typeof name !== "string") throw new TypeError("the first argument of a step must be its name");
-    const isInsideStep = this.#runningStep() !== undefined && this.#performing > 0;
+    const isInsideStep = runningStepOf(this.#owner) !== undefined && this.#performing > 0;
     if ((this.#suspension || scope.hasEnded) && !isInsideStep) return false;
 
     this.#host.throwIfStopped();
     if (!this.#host.isInFunction && !isInsideStep) {
       throw new Error("steps work only while the task's function runs, and not in middleware; is an `await` missing?");
     }
+    const refusal = this.output.noteStep();
+    if (refusal) this.fail(refusal);
     if (this.#fault) throw this.#fault.error;
     return true;
-  }
-
-  #runningStep(): RunningStep | undefined {
-    const caller = enclosure.getStore();
-    return typeof caller === "object" && caller.steps === this.#owner ? caller : undefined;
   }
 
   /** Returns the name under which the step is saved. */
   #claim(given: string, use: "step" | "save"): string {
     const { scope } = this;
     const name = scope.resolve(given);
-    const running = this.#runningStep();
+    const running = runningStepOf(this.#owner);
     if (running && use === "step") {
       throw new Refusal(`the step "${name}" is inside the function of the step "${running.name}"; move it out`);
     }

@@ -4,7 +4,7 @@ import { isObject } from "../../../checks.js";
 import { copyOutput, findExcess, VALUE_MAX } from "../../json.js";
 import type { SavedError } from "./errors.js";
 import { hiddenName, isStepName } from "./names.js";
-import { Pending, type Save, type SaveOptions } from "./pending.js";
+import { Pending, type Emitted, type Save, type SaveOptions } from "./pending.js";
 import { Refusal } from "../refusal.js";
 import type { Order } from "../turns.js";
 
@@ -29,9 +29,12 @@ export interface Read {
   /** The totals of all the job's values. */
   names: number;
   bytes: number;
+  output_bytes: number;
 }
 
 export class SavedValues {
+  /** The size of the output of earlier attempts, once that is known. */
+  outputBytes = 0;
   readonly #storage: Storage;
   /** The JSON of each value that is known, including the pending ones. */
   readonly #texts = new Map<string, string>();
@@ -125,6 +128,15 @@ export class SavedValues {
     this.#pending.set(name, { text, isPage: true });
   }
 
+  /** Adds output for the next flush. */
+  addOutput(emitted: Emitted[]): void {
+    this.#pending.addOutput(emitted);
+    if (this.#loading) return;
+    // A later read would count this output too. A job without steps can do without the values.
+    const loading = this.#load().catch(() => undefined);
+    this.#writing = this.#writing.then(() => loading);
+  }
+
   /** Records a value that the broker has stored by itself. */
   keep(name: string, value: unknown): void {
     this.#keep(name, JSON.stringify(value));
@@ -150,6 +162,7 @@ export class SavedValues {
   #load(): Promise<void> {
     return (this.#loading ??= this.#storage.read({ max_bytes: FIRST_READ_BYTES }).then((read) => {
       this.#budget = read.bytes;
+      this.outputBytes = read.output_bytes;
       if (read.partial) this.#unread = { names: read.names, bytes: read.bytes };
       this.#learn(read);
     }));
@@ -269,7 +282,7 @@ function isTagged(value: unknown): value is { $step: unknown } {
   return isObject(value) && "$step" in value;
 }
 
-export const NOTHING_SAVED: Read = { values: {}, partial: false, names: 0, bytes: 0 };
+export const NOTHING_SAVED: Read = { values: {}, partial: false, names: 0, bytes: 0, output_bytes: 0 };
 
 /** The broker allows 64 KiB around the largest value. Two extras leave enough of that for its tag and its order. */
 const EXTRA_MAX = 16_384;

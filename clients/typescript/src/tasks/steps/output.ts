@@ -1,0 +1,183 @@
+/** Saves what a job emits: the first value at once, and the later ones in batches. */
+
+import { shared } from "../../copies.js";
+import { copyForReader, VALUE_MAX } from "../json.js";
+import { Refusal } from "./refusal.js";
+import type { SavedValues } from "./saved/index.js";
+import type { Emitted } from "./saved/pending.js";
+
+/** The function of a `run` step, or a job without steps. */
+export interface Emitter {
+  name: string | null;
+  /** Absent until it emits or ends. */
+  output?: "open" | "truncated" | "ended";
+}
+
+export class Output {
+  /** Whether the job waits for the save of its last output. */
+  isDraining = false;
+  readonly #saved: SavedValues;
+  readonly #job: Emitter = { name: null };
+  #hasSteps = false;
+  /** What no save takes along yet. */
+  #held: Emitted[] = [];
+  /** The size of all its values. */
+  #bytes = 0;
+  /** The bytes that the broker may not have, and those of them for which a save is waiting. */
+  #unsent = 0;
+  #saving = 0;
+  #isFull = false;
+  #hasFailed = false;
+  #isClosed = false;
+  /** Set from a save until the end of the pause that follows it. */
+  #isStreaming = false;
+  #timer: NodeJS.Timeout | undefined;
+
+  constructor(saved: SavedValues) {
+    this.#saved = saved;
+  }
+
+  /** It stays set after a refused save, so that `drain` fails the attempt. */
+  get hasUnsent(): boolean {
+    return this.#unsent > 0 || this.#hasFailed;
+  }
+
+  /** A late value is dropped, because an exception in a leftover timer would crash the process. */
+  emit(value: unknown, emitter = this.#job): void {
+    if (this.#isClosed || emitter.output === "ended") return;
+    if (emitter === this.#job && this.#hasSteps) throw outsideStep();
+    const text = encode(value);
+    const bytes = Buffer.byteLength(text);
+    if (bytes > VALUE_MAX) {
+      throw new Refusal(`the emitted value has ${bytes} bytes of JSON, and the limit is ${VALUE_MAX}`);
+    }
+
+    emitter.output ??= "open";
+    if (this.#isFull || emitter.output === "truncated") return;
+    const hasRoom = totals.unsent + bytes <= UNSENT_MAX;
+    if (hasRoom) {
+      this.#hold({ step: emitter.name, text }, bytes);
+      this.#bytes += bytes;
+      this.#isFull = this.#saved.outputBytes + this.#bytes > OUTPUT_MAX;
+    }
+    if (hasRoom && !this.#isFull) return;
+
+    emitter.output = "truncated";
+    this.#hold({ step: emitter.name, mark: "truncated" });
+  }
+
+  /** Precedes each step, cursor and loop. Returns the error if the job has emitted as one without steps. */
+  noteStep(): Refusal | undefined {
+    this.#hasSteps = true;
+    return this.#job.output && outsideStep();
+  }
+
+  /** Follows the function of a step that has succeeded. The save of its value takes its output along. */
+  end(step: Emitter): void {
+    if (step.output) this.#release();
+    step.output = "ended";
+  }
+
+  /** Follows the function of a step that has failed. The end of a round must not overtake its reset. */
+  discard(step: Emitter): Promise<void> | undefined {
+    const hasEmitted = step.output !== undefined;
+    step.output = "ended";
+    if (!hasEmitted) return undefined;
+
+    this.#hold({ step: step.name, mark: "reset" });
+    // The next save gets the error.
+    return this.#save().catch(() => undefined);
+  }
+
+  /** Resolves when the broker has everything. */
+  async drain(): Promise<void> {
+    this.isDraining = true;
+    try {
+      await this.#save();
+    } finally {
+      this.isDraining = false;
+    }
+  }
+
+  /** Drops all later values, and ends the pause. */
+  close(): void {
+    this.#isClosed = true;
+    clearTimeout(this.#timer);
+    this.#stopStreaming();
+  }
+
+  #hold(emitted: Emitted, bytes = 1): void {
+    this.#held.push(emitted);
+    this.#unsent += bytes;
+    totals.unsent += bytes;
+    if (this.#isStreaming) return;
+
+    this.#isStreaming = true;
+    totals.streams++;
+    void this.#stream();
+  }
+
+  readonly #stream = async (): Promise<void> => {
+    if (this.#unsent === 0) {
+      this.#stopStreaming();
+      return;
+    }
+
+    // A refused lease has stopped the job, and the next save gets any other error.
+    await this.#save().catch(() => undefined);
+    if (this.#isClosed) return;
+    const intervalMs = Math.max(INTERVAL_MIN_MS, INTERVAL_PER_STREAM_MS * totals.streams);
+    this.#timer = setTimeout(() => void this.#stream(), intervalMs);
+  };
+
+  #stopStreaming(): void {
+    if (this.#isStreaming) totals.streams--;
+    this.#isStreaming = false;
+  }
+
+  async #save(): Promise<void> {
+    this.#release();
+    const bytes = this.#unsent - this.#saving;
+    this.#saving += bytes;
+    try {
+      await this.#saved.flush();
+    } catch (error) {
+      this.#hasFailed = true;
+      throw error;
+    } finally {
+      this.#saving -= bytes;
+      this.#unsent -= bytes;
+      totals.unsent -= bytes;
+    }
+  }
+
+  #release(): void {
+    if (this.#held.length > 0) this.#saved.addOutput(this.#held);
+    this.#held = [];
+  }
+}
+
+function encode(value: unknown): string {
+  try {
+    return JSON.stringify(copyForReader(value, "value"));
+  } catch (error) {
+    throw new Refusal(`a value cannot be emitted: ${(error as Error).message}`);
+  }
+}
+
+function outsideStep(): Refusal {
+  return new Refusal(
+    "a job with steps can emit only in the function of a `run` step, because each resume would repeat it",
+  );
+}
+
+/** Of all jobs of the process. */
+const totals = shared("output", () => ({ streams: 0, unsent: 0 }));
+
+/** The broker's limit on the output of a job. */
+const OUTPUT_MAX = 16 * 2 ** 20;
+/** Bounds the memory of a process while the broker cannot keep up. */
+const UNSENT_MAX = 64 * 2 ** 20;
+const INTERVAL_MIN_MS = 50;
+/** Keeps a process at about 200 saves a second, however many of its jobs stream. */
+const INTERVAL_PER_STREAM_MS = 5;
