@@ -45,6 +45,18 @@ const PROGRAM = `
   // @ts-expect-error
   app.task("setting", { rate_limit: 1 }, () => {});
 
+  const review = app.task("review", async (_input, { step }) => {
+    typeOf(await step.waitForSignal("a", "a", { schema, timeoutMs: 1 })).is<{ tags: string[]; limit: number }>();
+    typeOf(await step.waitForSignal("b", "b")).is<unknown>();
+    typeOf(step.emit(new Date())).is<void>();
+  });
+  declare const request: import("node:http").IncomingMessage;
+  for await (const event of (await review.enqueue()).events<string>({ after: request.headers["last-event-id"] })) {
+    if (event.type === "output") typeOf(event.value).is<string>();
+    if (event.type === "end") typeOf(event.state).is<import("mortarmq").JobStateName>();
+  }
+  await new App({ store: (await import("mortarmq/tasks")).directoryStore("a"), inlineBytes: 0 }).store.erase({ key: "a" });
+
   const sweep = app.task("sweep", () => {});
   typeOf(await (await sweep.enqueue()).result()).is<null>();
   await sweep.enqueue(undefined, { delayMs: 1 });

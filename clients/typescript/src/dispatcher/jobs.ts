@@ -45,7 +45,7 @@ export class Job {
   writes: readonly Write[] = [];
   /** Whether a step may be running or unsaved, so that stopping the job would repeat work. */
   isInStep = false;
-  /** Whether its function has returned a transaction. */
+  /** Whether its function has returned a transaction, or a result for the store. */
   hasReturned = false;
   interruption: { cause: Interruption; at: number } | undefined;
   /** Whether it has outlasted its interruption. */

@@ -9,6 +9,8 @@ export interface TaskInfo {
   name: string;
   group: string;
   timeoutMs?: number;
+  /** Set if the broker may get only the type of an error. */
+  hidesErrors?: true;
   /** Set for the one topic of a plain worker. Nothing declares or creates it, and its runner watches `timeoutMs`. */
   isPlain?: true;
   /** Replaces the lease length of a plain worker's group. */
@@ -89,7 +91,7 @@ export type Report =
   | { type: "advanced"; serial: number }
   /** Precedes the function of a step, and is withdrawn some time after the last step has ended. */
   | { type: "stepping"; serial: number; isInStep: boolean }
-  /** Its function has returned a transaction, so it is too late to stop it. */
+  /** Its function has returned a transaction or a result for the store, so it is too late to stop it. */
   | { type: "returned"; serial: number }
   /** The handler of a plain worker has exceeded its timeout. */
   | { type: "overdue"; serial: number }

@@ -85,9 +85,11 @@ export class Slots {
       return;
     }
 
-    const settlement: Settlement = { action: "nack", reason };
+    // The reason of a crash has the text of the uncaught error.
+    const settlement: Settlement = { action: "nack", reason: job.task.hidesErrors ? reason.split(":")[0] : reason };
     this.#log.failure(job.fields, settlement, reason);
     this.finish(job, settlement);
+    if (job.task.hidesErrors) job.fatalError &&= reason;
   }
 
   /** Logs a fatal attempt, through the runner if that has the error. */

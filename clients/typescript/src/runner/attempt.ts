@@ -2,6 +2,7 @@
 
 import { AsyncLocalStorage } from "node:async_hooks";
 
+import { parseExactly } from "../checks.js";
 import type { Log } from "../dispatcher/log.js";
 import { restartAttempts, subjectOf, timeoutProblem } from "../dispatcher/protocol.js";
 import type { Interruption, JobFields, Order, Report, Settlement, TaskInfo } from "../dispatcher/protocol.js";
@@ -10,6 +11,7 @@ import { Delivery } from "../message.js";
 import { shared } from "../copies.js";
 import type { Step } from "../tasks/step.js";
 import type { Steps } from "../tasks/steps/attempt.js";
+import type { Codec } from "../tasks/store/codec.js";
 import type { RunningJob } from "../tasks/task.js";
 import type { FollowUps } from "./follow-ups.js";
 import type { Middleware } from "./middleware.js";
@@ -19,9 +21,12 @@ import { Stoppable } from "./stoppable.js";
 export interface Work extends TaskInfo {
   /** Whether one of its jobs blocks or supersedes another with the same key. */
   hasExclusiveKeys?: boolean;
+  codec: Codec;
   middleware: readonly Middleware[];
   /** The application's functions that `call` calls. */
   functions: readonly object[];
+  /** Precedes the middleware. It returns a promise if it sets the attempt's `inputText`. */
+  loadInput?(attempt: Attempt): Promise<void> | undefined;
   /** Calls the application's function. */
   call(attempt: Attempt): unknown;
 }
@@ -52,6 +57,8 @@ export class Attempt extends Stoppable {
   leaseEndsAt: number;
   /** Those of the nodes to which its follow-ups go. */
   readonly urls: readonly string[];
+  /** The JSON of its input, if the message has a reference or a wrapper in its place. */
+  inputText: string | undefined;
   /** Created by its first follow-up. */
   followUps: FollowUps | undefined;
   /** Created by its first program, and only in a child of the command. */
@@ -104,6 +111,11 @@ export class Attempt extends Stoppable {
 
   get isInFunction(): boolean {
     return this.#leaveFunction !== undefined;
+  }
+
+  /** Returns a new copy each time. */
+  parseInput(): unknown {
+    return this.inputText === undefined ? this.message.json() : parseExactly(this.inputText);
   }
 
   /** Settles when the task's function has ended or is suspended. `endFunction` follows it. */
@@ -238,11 +250,11 @@ class JobContext implements RunningJob {
   }
 
   get input(): unknown {
-    const { message } = this.#attempt;
+    const { message, inputText } = this.#attempt;
     try {
-      return message.json();
+      return this.#attempt.parseInput();
     } catch {
-      return Buffer.from(message.value).toString();
+      return inputText ?? Buffer.from(message.value).toString();
     }
   }
 

@@ -1,14 +1,12 @@
 /** Acks a job and stores the jobs that it has produced, in one commit. */
 
-import type { Log } from "../dispatcher/log.js";
 import { ACK, RELEASE, subjectOf, type Settlement } from "../dispatcher/protocol.js";
 import { encodeBatch, Publish } from "../message.js";
-import type { Nodes } from "../nodes.js";
 import { transaction } from "../request.js";
 import { isTopicMissing } from "../tasks/topic.js";
-import type { Attempt } from "./attempt.js";
 import { waitForBroker } from "./broker-wait.js";
 import type { FollowUps } from "./follow-ups.js";
+import { persist, type Persistence } from "./persist.js";
 import { settleResult } from "./settlement.js";
 import { transact } from "./transaction.js";
 
@@ -23,7 +21,8 @@ export interface Output {
 }
 
 /** The output of an attempt whose function has returned `result`, from its `Publish` or its follow-ups. */
-export async function outputOf({ fields, followUps }: Attempt, result: unknown, log: Log): Promise<Output> {
+export async function outputOf(persistence: Persistence, result: unknown): Promise<Output> {
+  const { followUps } = persistence.attempt;
   const target = followUps?.target;
   if (!target) {
     const { topic, messages } = result as Publish;
@@ -31,8 +30,24 @@ export async function outputOf({ fields, followUps }: Attempt, result: unknown, 
   }
 
   checkOneOutput(followUps, result);
-  const messages = await followUps.messages();
-  return { topic: target.name, messages, ack: settleResult(fields, result, log), reopen: () => target.reopen() };
+  const ack = await ackOf(persistence, result);
+  const uploads = await followUps.uploads();
+  if (uploads.length > 0) await storeAtEnd(persistence, "store its follow-ups", () => target.put(uploads));
+  return { topic: target.name, messages: await followUps.messages(), ack, reopen: () => target.reopen() };
+}
+
+/** The ack with a job's result. It is a promise only if the store must have that first. */
+export function ackOf(persistence: Persistence, result: unknown): Settlement | Promise<Settlement> {
+  const { attempt, log } = persistence;
+  const { ack, upload } = settleResult(attempt, result, log);
+  if (!upload) return ack;
+  return storeAtEnd(persistence, "store its result", () => attempt.task.codec.put([upload])).then(() => ack);
+}
+
+function storeAtEnd(persistence: Persistence, action: string, put: () => Promise<void>): Promise<void> {
+  const { attempt } = persistence;
+  attempt.report({ type: "returned", serial: attempt.serial });
+  return persist(persistence, action, put);
 }
 
 export function checkOneOutput(followUps: FollowUps | undefined, result: unknown): void {
@@ -42,12 +57,7 @@ export function checkOneOutput(followUps: FollowUps | undefined, result: unknown
 }
 
 /** Outlasts outages, and throws a refusal. */
-export async function commit(
-  nodes: Nodes,
-  attempt: Attempt,
-  output: Output,
-  { log, signal }: { log: Log; signal: AbortSignal },
-): Promise<Settlement> {
+export async function commit({ attempt, nodes, log, signal }: Persistence, output: Output): Promise<Settlement> {
   const job = attempt.fields;
   const { result, result_error } = output.ack;
   const { body, ...request } = transaction(job.topic, job.group, [job.receipt_handle], output.topic, output.messages);

@@ -1,10 +1,14 @@
 /** The jobs that an attempt enqueues in the commit of its ack. */
 
+import type { Upload } from "../tasks/store/codec.js";
+
 /** The task that gets the follow-ups. */
 export interface Target {
   readonly name: string;
   /** Creates its topic again, after a commit has found it deleted. */
   reopen(): Promise<unknown>;
+  /** Stores inputs in the store of its app. */
+  put(uploads: Upload[]): Promise<void>;
 }
 
 export interface FollowUp {
@@ -12,6 +16,7 @@ export interface FollowUp {
   message: object;
   /** Its delay is known only at the commit. */
   runAt: Date | undefined;
+  upload: Upload | undefined;
 }
 
 export class FollowUps {
@@ -53,6 +58,10 @@ export class FollowUps {
   /** Drops all but the first `size`. */
   truncate(size: number): void {
     for (const job of [...this.#jobs].slice(size)) this.#jobs.delete(job);
+  }
+
+  async uploads(): Promise<Upload[]> {
+    return (await Promise.all(this.#jobs)).flatMap(({ upload }) => upload ?? []);
   }
 
   /** The messages of a transaction that is sent now. */

@@ -10,11 +10,11 @@ import { HandlerTimeoutError } from "../errors.js";
 import { inheritFrom, Publish } from "../message.js";
 import type { Nodes } from "../nodes.js";
 import { Attempt, currentAttempt, type Services, type Work } from "./attempt.js";
-import { checkOneOutput, commit, outputOf } from "./commit.js";
+import { ackOf, checkOneOutput, commit, outputOf } from "./commit.js";
 import { summarize } from "./failure.js";
 import { findMistake, isOutage, OUTAGE_PAUSE_MS } from "./handler.js";
 import { surround, type Middleware } from "./middleware.js";
-import { isPlannedRetry, settleError, settleResult } from "./settlement.js";
+import { isPlannedRetry, settleError } from "./settlement.js";
 import { Starter } from "./starter.js";
 
 export interface RunnerOptions extends Services {
@@ -129,6 +129,8 @@ export class Runner {
 
     let result;
     try {
+      const loading = task.loadInput?.(attempt);
+      if (loading) await loading;
       try {
         result = await surround(task.middleware, job, () => callFunction(attempt));
       } finally {
@@ -146,14 +148,14 @@ export class Runner {
   }
 
   async #settleResult(attempt: Attempt, result: unknown): Promise<Settlement> {
-    const { fields } = attempt;
     const { log, report } = this.#options;
-    if (!(result instanceof Publish || attempt.followUps?.target)) return settleResult(fields, result, log);
+    const persistence = { attempt, nodes: this.#nodes, log, signal: this.#running.signal };
+    if (!(result instanceof Publish || attempt.followUps?.target)) return ackOf(persistence, result);
 
-    const output = await outputOf(attempt, result, log);
+    const output = await outputOf(persistence, result);
     if (output.messages.length === 0) return ACK;
     report({ type: "returned", serial: attempt.serial });
-    return commit(this.#nodes, attempt, output, { log, signal: this.#running.signal });
+    return commit(persistence, output);
   }
 
   async #settleFailure(attempt: Attempt, error: unknown): Promise<Settlement> {
@@ -164,7 +166,7 @@ export class Runner {
 
     if (stopReason) return { action: "nack", reason: timeoutReason(task) };
     if (!isOutage(error)) {
-      const settlement = settleError(fields, error, log);
+      const settlement = settleError(attempt, error, log);
       if (isFatal(fields, settlement)) {
         const problem = summarize(error);
         const conclude = (isDead: boolean): void => {

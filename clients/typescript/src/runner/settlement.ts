@@ -4,30 +4,40 @@ import { isError } from "../checks.js";
 import type { Log } from "../dispatcher/log.js";
 import { ACK, subjectOf, type JobFields, type Settlement } from "../dispatcher/protocol.js";
 import { Postpone, Retry } from "../errors.js";
-import { copyOutput, findExcess, VALUE_MAX } from "../tasks/json.js";
+import { copyOutput, findExcess } from "../tasks/json.js";
+import type { Codec, Upload } from "../tasks/store/codec.js";
+import type { Attempt } from "./attempt.js";
 import { describeFailure, STORED_MAX, summarize, UNDESCRIBABLE } from "./failure.js";
 import { failureSettlement, truncate } from "./handler.js";
 
+/** The ack of a job, and what the store must have first. */
+export interface Acknowledgment {
+  ack: Settlement;
+  upload?: Upload;
+}
+
 /** The job has done its work, so a result that cannot be stored must not make it run again. */
-export function settleResult(job: JobFields, result: unknown, log: Log): Settlement {
-  if (result === undefined) return ACK;
+export function settleResult({ fields, message, task }: Attempt, result: unknown, log: Log): Acknowledgment {
+  if (result === undefined) return { ack: ACK };
   try {
-    return { action: "ack", result: storable(result) };
+    const { json, upload } = task.codec.pack(storable(result, task.codec), message);
+    return { ack: { action: "ack", result: json }, upload };
   } catch (error) {
     const problem = describeSafely(() => (isError(error) ? error.message : String(error)));
-    log.error(`${subjectOf(job)} has run, but its result is not stored: ${problem}`, job);
-    return { action: "ack", result_error: problem };
+    log.error(`${subjectOf(fields)} has run, but its result is not stored: ${problem}`, fields);
+    return { ack: { action: "ack", result_error: task.hidesErrors ? typeOf(error) : problem } };
   }
 }
 
 /** It never throws, although the error can be any value, with getters that throw or fields that were overwritten. */
-export function settleError(job: JobFields, error: unknown, log: Log): Settlement {
+export function settleError({ fields: job, task }: Attempt, error: unknown, log: Log): Settlement {
   try {
     const { action, delay_ms } = failureSettlement(error, "");
     if (delay_ms !== undefined && !(Number.isSafeInteger(delay_ms) && delay_ms >= 0)) throw new RangeError();
     if (error instanceof Postpone) return { action, delay_ms, pause: error.pauseTask && delay_ms ? true : undefined };
 
-    const settlement = { action, reason: describeSafely(() => describeFailure(error)), delay_ms };
+    const reason = task.hidesErrors ? typeOf(error) : describeSafely(() => describeFailure(error));
+    const settlement = { action, reason, delay_ms };
     log.failure(job, settlement, summarize(error), isPlannedRetry(job, error) ? undefined : error);
     // A dead letter cannot die again.
     return action === "dead" && job.dead_letter ? ACK : settlement;
@@ -43,6 +53,10 @@ export function isPlannedRetry(job: JobFields, error: unknown): boolean {
   return error instanceof Postpone || (error instanceof Retry && !job.last_attempt);
 }
 
+function typeOf(error: unknown): string {
+  return describeSafely(() => (isError(error) ? error.name : "Error"));
+}
+
 function describeSafely(describe: () => string): string {
   try {
     return truncate(describe(), STORED_MAX).toWellFormed();
@@ -52,9 +66,9 @@ function describeSafely(describe: () => string): string {
 }
 
 /** A copy, because the ack is sent later. */
-export function storable(result: unknown): unknown {
+export function storable(result: unknown, { valueMax }: Codec): unknown {
   const copy = copyOutput(result, "result");
-  const excess = findExcess(copy, "the result", VALUE_MAX);
+  const excess = findExcess(copy, "the result", valueMax);
   if (excess) throw new RangeError(excess);
   return copy;
 }

@@ -2,13 +2,13 @@
 
 import { nodesOf, type Client } from "../client/index.js";
 import type { Log } from "../dispatcher/log.js";
-import { CANCELLATION_MS, monotonicMs, subjectOf, type Write } from "../dispatcher/protocol.js";
+import { CANCELLATION_MS, monotonicMs, type Write } from "../dispatcher/protocol.js";
 import { HEARTBEAT_MS } from "../dispatcher/slots.js";
-import { MortarMQError, StaleLeaseError } from "../errors.js";
-import { backOff } from "../outage.js";
-import { isFromProxy, isTransient, LEASE_MIN_MS, path, send, type Request } from "../request.js";
+import { StaleLeaseError } from "../errors.js";
+import { LEASE_MIN_MS, path, send, type Request } from "../request.js";
 import type { Attempt } from "./attempt.js";
 import { waitForBroker } from "./broker-wait.js";
+import { persist, repeat, type Persistence } from "./persist.js";
 
 export class StepRequests {
   readonly #client: Client;
@@ -69,13 +69,16 @@ export class StepRequests {
   /** @param queued For a save, returns the bodies of the saves that wait behind it. */
   send<T>(action: string, request: Request, queued?: () => object[]): Promise<T> {
     const options = { hasConnected: true, signal: this.signal };
-    const sending = this.#repeat(action, () => send<T>(nodesOf(this.#client), { ...request, ...options }));
+    const sending = repeat(this.#persistence, action, () => send<T>(nodesOf(this.#client), { ...request, ...options }));
     return waitForBroker(this.#attempt, sending, () => unstored(this.#attempt, request, queued));
   }
 
-  /** Repeats `request` until the broker has taken or refused it. `action` completes the sentence "cannot ...". */
   persist<T>(action: string, request: () => Promise<T>): Promise<T> {
-    return waitForBroker(this.#attempt, this.#repeat(action, request), () => []);
+    return persist(this.#persistence, action, request);
+  }
+
+  get #persistence(): Persistence {
+    return { attempt: this.#attempt, nodes: nodesOf(this.#client), log: this.#log, signal: this.signal };
   }
 
   async #renew(): Promise<void> {
@@ -95,22 +98,6 @@ export class StepRequests {
     }
     attempt.throwIfStopped();
   }
-
-  async #repeat<T>(action: string, request: () => Promise<T>): Promise<T> {
-    const { fields } = this.#attempt;
-    const warn = (text: string): void => {
-      this.#log.warn(`${subjectOf(fields)} ${text}`, fields);
-    };
-
-    for (;;) {
-      try {
-        return await request();
-      } catch (error) {
-        if (!isOutage(error)) throw error;
-        await backOff(nodesOf(this.#client), { action, error, warn, signal: this.signal });
-      }
-    }
-  }
 }
 
 /** The finished work that depends on a request, or nothing if the job does not wait for it. */
@@ -124,9 +111,4 @@ function unstored(attempt: Attempt, { path, query, body = {} }: Request, queued?
 /** Progress and output are saved in the background, while the job runs. */
 function hasStep({ values = {}, pages }: { values?: object; pages?: object }): boolean {
   return pages !== undefined || Object.keys(values).some((name) => name !== "progress");
-}
-
-/** An enqueue takes a response that is not a broker's for a wrong URL, but this URL has just delivered the job. */
-function isOutage(error: unknown): error is MortarMQError {
-  return isTransient(error) || (error instanceof MortarMQError && isFromProxy(error));
 }

@@ -13,12 +13,13 @@ import type { StandardSchema } from "./input.js";
 import { JobHandle } from "./job.js";
 import { checkOptions, type TaskOptions } from "./options.js";
 import { Registry, type Hook } from "./registry.js";
+import type { StoreOptions } from "./store/codec.js";
 import { createTask, type Definition, type RunningJob, type Task } from "./task.js";
 import type { DeadHandler } from "./worker/dead.js";
 import { drain, type DrainOptions } from "./worker/drain.js";
 import { TaskWorker, type RunOptions } from "./worker/index.js";
 
-export interface AppOptions {
+export interface AppOptions extends StoreOptions {
   /**
    * Keeps its tasks apart from those of other apps: in the app `billing`, the task `charge` is `billing.charge`.
    * For a broker on another host or with credentials it is required. `null` shares the plain names of topics.
@@ -26,6 +27,11 @@ export interface AppOptions {
   name?: string | null;
   /** The default of `run` and `drain`, which `mortarmq-worker` uses too; `console` by default. */
   logger?: Logger;
+}
+
+export interface AppStore {
+  /** Deletes the stored values of all jobs with this key. A running job can store more, so cancel those first. */
+  erase(options: { key: string }): Promise<void>;
 }
 
 /** An omitted input arrives as `{}`, so the types allow it only for a function without one. */
@@ -48,19 +54,33 @@ export class App<Provided = object> {
       const twice = APP_OPTIONS.find((name) => name in options && name in (client as object));
       if (twice) throw new TypeError(`${twice} is in both arguments of App`);
 
-      const { name = options.name, logger = options.logger, ...others } = client as ClientOptions & AppOptions;
-      options = { name, logger };
+      const { name, logger, store, inlineBytes, ...others } = { ...options, ...(client as ClientOptions & AppOptions) };
+      options = { name, logger, store, inlineBytes };
       client = others;
     }
     if (options.logger !== undefined) checkLogger(options.logger);
 
     this.#client = client instanceof Client ? client : new Client(client);
     this.#logger = options.logger;
-    this.#registry = new Registry(options.name);
+    this.#registry = new Registry(options.name, options);
   }
 
   get name(): string | undefined {
     return this.#registry.name;
+  }
+
+  get store(): AppStore {
+    const { codec } = this.#registry;
+    return {
+      async erase(options) {
+        checkNames(options, ["key"]);
+        // A missing key must not erase the values of all jobs without one.
+        if (typeof options.key !== "string" || options.key === "")
+          throw new TypeError("key must be a string that is not empty");
+        if (!codec.hasStore) throw new TypeError("the app has no store; pass `store` to App");
+        await codec.erase(options.key);
+      },
+    };
   }
 
   /** While a `Broker` of `mortarmq/testing` runs, this is a client of that broker. In a test without one, it fails. */
@@ -75,7 +95,7 @@ export class App<Provided = object> {
   }
 
   /**
-   * Defines a task. The function takes one JSON value, and can return one of up to 1 MiB.
+   * Defines a task. The function takes one JSON value, and can return one of up to 1 MiB, or more with a `store`.
    *
    * A job can run more than once. An exception retries it; see also `Retry`, `Postpone` and `Reject`.
    */
@@ -109,6 +129,7 @@ export class App<Provided = object> {
       name: this.#registry.topicOf(name),
       schema,
       options,
+      codec: this.#registry.codec,
       handler: handler as Definition["handler"],
       deadHandlers: [],
     };
@@ -158,7 +179,7 @@ export class App<Provided = object> {
 
   /** The handle of a job that any process has enqueued. The type of its result is not checked. */
   job<Result = unknown>(id: string): JobHandle<Result> {
-    return new JobHandle(this.client, idOf(id));
+    return new JobHandle(this.client, idOf(id), this.#registry.codec);
   }
 
   /**
@@ -202,7 +223,7 @@ export class App<Provided = object> {
   readonly [Symbol.toStringTag] = "MortarMQApp";
 }
 
-const APP_OPTIONS = ["name", "logger"] as const;
+const APP_OPTIONS = ["name", "logger", "store", "inlineBytes"] as const;
 const NEEDS_NAME =
   "an app without a name would run the jobs of other programs on a broker that has credentials or is on another " +
   'host; write `new App({ name: null })` to keep its topics, or `new App({ name: "shop" })` for topics of its own, ' +

@@ -7,7 +7,7 @@
 export type { LogFields, Logger } from "../dispatcher/log.js";
 export { Postpone, Reject, Retry } from "../errors.js";
 export type { Middleware, Next, Outcome } from "../runner/middleware.js";
-export { App, type AppOptions } from "./app.js";
+export { App, type AppOptions, type AppStore } from "./app.js";
 export type { EventsOptions, JobEvent } from "./events.js";
 export { InvalidInputError, type StandardSchema } from "./input.js";
 export { JobFailedError, JobHandle, ResultTimeoutError, ResultUnavailableError } from "./job.js";
@@ -17,6 +17,8 @@ export type { TaskOptions } from "./options.js";
 export { SignalTimeoutError, type SignalResult } from "./signals.js";
 export type { ChildOptions, JobError, SignalOptions, Step, StepOptions, StepWaitOptions } from "./step.js";
 export type { Done } from "./steps/loop.js";
+export type { Store } from "./store/codec.js";
+export { directoryStore } from "./store/directory.js";
 export type { Context, EnqueueOptions, FollowUpOptions, OutboxEnqueueOptions, RunningJob, Task } from "./task.js";
 export type { DeadHandler, DeadJob } from "./worker/dead.js";
 export type { DrainOptions } from "./worker/drain.js";

@@ -1,7 +1,9 @@
 /** Validates the input of a task: at `enqueue` as the worker will see it, and again at the worker. */
 
+import { parseExactly } from "../checks.js";
 import { shareClasses } from "../copies.js";
 import { copyAsJson, formatPath, type Path } from "./json.js";
+import { isPacked, type Packed } from "./store/codec.js";
 
 /** A validator that implements https://standardschema.dev, as zod, Valibot and ArkType do. */
 export interface StandardSchema<Input = unknown, Output = Input> {
@@ -67,6 +69,19 @@ export async function encodeInput(
   return { payload, output };
 }
 
+/** The reference or wrapper that a message has in place of its input. Most inputs need no parsing to rule that out. */
+export function findPacked(message: Uint8Array): Packed | undefined {
+  const bytes = Buffer.isBuffer(message) ? message : Buffer.from(message);
+  if (!bytes.includes(PACKED_KEY)) return undefined;
+  try {
+    const json = parseExactly(bytes.toString());
+    return isPacked(json) ? json : undefined;
+  } catch {
+    // The job fails when it parses its input.
+    return undefined;
+  }
+}
+
 /** Returns the schema's output. `converted` has the values that were not JSON, to explain a rejection. */
 export async function validate(
   task: string,
@@ -110,5 +125,7 @@ function locationOf({ path = [] }: Issue, subject = "input"): string {
   const keys = Array.from(path, (segment) => (typeof segment === "object" ? segment.key : segment));
   return formatPath(subject, keys);
 }
+
+const PACKED_KEY = Buffer.from('"$stored"');
 
 shareClasses({ InvalidInputError });

@@ -5,17 +5,18 @@ import { nodesOf, type Client } from "../client/index.js";
 import type { CancelOptions, RetryOptions } from "../client/jobs.js";
 import { redirected } from "../client/redirect.js";
 import { Results } from "../client/results.js";
-import { ForbiddenError, InvalidRequestError, JobConflictError } from "../errors.js";
+import { ForbiddenError } from "../errors.js";
 import { isTransient, isUntrusted, send } from "../request.js";
 import { ROUNDED } from "../rounded.js";
 import { currentAttempt } from "../runner/attempt.js";
 import { shareClasses } from "../copies.js";
 import type { Job, JobState } from "../views.js";
 import { readEvents, type EventsOptions, type JobEvent } from "./events.js";
-import { copyForReader, findExcess, VALUE_MAX } from "./json.js";
 import { GROUP } from "./options.js";
-import { checkSignalName, pathOfSignals, type SignalResult } from "./signals.js";
+import { sendSignal, type SignalResult } from "./signals.js";
 import { blankJob, hasStatus, isOver, progressRequest } from "./statuses.js";
+import { Refusal } from "./steps/refusal.js";
+import { Codec, isPacked, STORED_VALUE } from "./store/codec.js";
 
 export interface ResultOptions {
   /** How long to wait for the job's end; no limit by default. */
@@ -67,14 +68,23 @@ export class ResultTimeoutError extends ResultError {
   override name = "ResultTimeoutError";
 }
 
+/** Gives a wait the codec of a handle, even from another copy of this package. */
+export const CODEC = Symbol.for("mortarmq.codec");
+
 /** It holds only the job's id, from which `App.job` rebuilds it in any process. */
 export class JobHandle<Result = unknown> {
   readonly id: string;
   readonly #origin: Client;
+  readonly #codec: Codec;
 
-  constructor(client: Client, id: string) {
+  constructor(client: Client, id: string, codec = new Codec()) {
     this.id = id;
     this.#origin = client;
+    this.#codec = codec;
+  }
+
+  get [CODEC](): Codec {
+    return this.#codec;
   }
 
   /** A handle can be older than the broker of a test. */
@@ -85,7 +95,7 @@ export class JobHandle<Result = unknown> {
   /** Its state, attempts and last error, and its result once it has one. */
   async status(): Promise<Job> {
     checkNoOptions(arguments[0]);
-    return this.client.job(this.id, { group: GROUP });
+    return this.#withResult(await this.client.job(this.id, { group: GROUP }));
   }
 
   /**
@@ -96,7 +106,7 @@ export class JobHandle<Result = unknown> {
    * slot meanwhile, and rejects when that job is told to stop. Prefer `step.wait` there.
    *
    * @throws {JobFailedError} It is dead, canceled or dropped.
-   * @throws {ResultUnavailableError} Its result was not stored, is no longer retained, or would be rounded.
+   * @throws {ResultUnavailableError} Its result was not stored, is no longer retained or in the store, or would be rounded.
    * @throws {ResultTimeoutError} It has not ended within `timeoutMs`.
    */
   async result(options: ResultOptions = {}): Promise<Result> {
@@ -109,16 +119,19 @@ export class JobHandle<Result = unknown> {
     if (isInJob) caller.warnOfBlocking();
     const waits = results.getOrInsertComputed(this.client, () => new Results(nodesOf(this.client), GROUP));
     const ended = waits.wait(this.id, timeoutMs, signals);
+    let job;
     try {
-      const job = await (isInJob ? caller.withoutSlot(ended) : ended);
-      const failure = errorOf(job);
-      if (failure) throw failure;
-      return job.result as Result;
+      job = await (isInJob ? caller.withoutSlot(ended) : ended);
     } catch (error) {
       if (!isTransient(error) || isUntrusted(error) || signal?.aborted) throw error;
       const problem = `has no known result yet, because the broker is unavailable: ${error.problem}`;
       throw new ResultTimeoutError({ ...blankJob(this.id), reason: "unknown" }, problem, { cause: error });
     }
+
+    if (isPacked(job.result)) job = await this.#withResult(job);
+    const failure = errorOf(job);
+    if (failure) throw failure;
+    return job.result as Result;
   }
 
   /** What the job has reported, and how far its wait for other jobs has come. The type of the value is not checked. */
@@ -146,25 +159,11 @@ export class JobHandle<Result = unknown> {
    */
   async signal(name: string, value?: unknown): Promise<SignalResult> {
     checkNoOptions(arguments[2]);
-    checkSignalName(name);
-    const json = copyForReader(value, "signal");
-    const excess = findExcess(json, `the signal "${name}"`, VALUE_MAX);
-    if (excess) throw new InvalidRequestError(excess);
-
     try {
-      const { accepted, value: first } = await send<SignalResult>(nodesOf(this.client), {
-        method: "POST",
-        path: `${pathOfSignals(this.id)}/${encodeURIComponent(name)}`,
-        query: { group: GROUP },
-        // The body can be any JSON value.
-        body: { toJSON: () => json },
-        onRounded: JSON.stringify,
-      });
-      return { accepted, value: first };
+      return await sendSignal(nodesOf(this.client), this.#codec, this.id, name, value);
     } catch (error) {
-      if (!(error instanceof JobConflictError)) throw error;
-      const { problem, code, status, job } = error;
-      throw new JobConflictError(problem, { code, status, job, remedy: "A job that has ended takes no signal." });
+      if (!(error instanceof Refusal)) throw error;
+      throw new ResultUnavailableError(blankJob(this.id), `already has the signal "${name}", but ${error.message}`);
     }
   }
 
@@ -204,6 +203,17 @@ export class JobHandle<Result = unknown> {
     checkNames(given, ["fromStep"]);
     return this.client.retry(this.id, { group: GROUP, fromStep: given.fromStep });
   }
+
+  /** Replaces the reference in a status by the result. */
+  async #withResult(job: Job): Promise<Job> {
+    if (!isPacked(job.result)) return job;
+    try {
+      return { ...job, result: await this.#codec.unpack(job.result) };
+    } catch (error) {
+      if (isTransient(error)) throw error;
+      return { ...job, result: null, result_error: (error as Error).message };
+    }
+  }
 }
 
 /** Why a job has no result, if it has none. */
@@ -228,7 +238,8 @@ export function errorOf(job: Job): ResultError | undefined {
     throw new ForbiddenError(`these credentials may not read the results of ${job.topic}`, { remedy });
   }
   if (!result_error) return undefined;
-  const problem = result_error === ROUNDED ? "cannot be read" : "was not stored";
+  const problem =
+    result_error === ROUNDED || result_error.startsWith(STORED_VALUE) ? "cannot be read" : "was not stored";
   return new ResultUnavailableError(job, `has succeeded, but its result ${problem}: ${result_error}`);
 }
 

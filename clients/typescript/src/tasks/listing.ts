@@ -4,10 +4,13 @@ import { isError, parseExactly } from "../checks.js";
 import type { Client } from "../client/index.js";
 import type { JobFilter } from "../client/jobs.js";
 import { ForbiddenError } from "../errors.js";
+import { isTransient } from "../request.js";
 import type { Job, JobMessage } from "../views.js";
-import { validate } from "./input.js";
+import { findPacked, validate } from "./input.js";
 import { JobHandle } from "./job.js";
 import { GROUP } from "./options.js";
+import { Refusal } from "./steps/refusal.js";
+import type { Owner } from "./store/codec.js";
 import type { Definition } from "./task.js";
 import { isTopicMissing } from "./topic.js";
 
@@ -30,7 +33,7 @@ export async function* listTaskJobs(
     for await (const view of client.listJobs(task.name, state, { group: GROUP, includeMessages: true })) {
       if (!Object.hasOwn(view, "id"))
         throw new ForbiddenError(`listing the jobs of ${task.name} needs the grant \`read\``);
-      yield Object.assign(new JobHandle(client, view.id), { view }, await inputOf(task, view));
+      yield Object.assign(new JobHandle(client, view.id, task.codec), { view }, await inputOf(task, view));
     }
   } catch (error) {
     // A task has no topic until its first job or worker.
@@ -70,15 +73,29 @@ type Decoded = Pick<ListedJob, "input" | "inputError">;
 
 async function inputOf(task: Definition, { message }: Job): Promise<Decoded> {
   if (!message) return { inputError: "the message is unavailable" };
-  return decodeInput(task, bytesOf(message));
+  return decodeInput(task, bytesOf(message), message).catch((error: unknown) => {
+    if (isTransient(error)) throw error;
+    return unreadable(error);
+  });
 }
 
-/** It never throws, because a job from another version of the application must not hide the others. */
-export async function decodeInput(task: Definition, value: Uint8Array): Promise<Decoded> {
+/**
+ * It throws only if the store has failed or is absent. A job from another version of the application must not hide the
+ * others.
+ */
+export async function decodeInput(task: Definition, value: Uint8Array, owner: Owner): Promise<Decoded> {
+  const packed = findPacked(value);
+  let text;
   try {
-    const payload = parseExactly(Buffer.from(value).toString());
+    text = packed ? await task.codec.read(packed, owner) : Buffer.from(value).toString();
+    const payload = parseExactly(text);
     return { input: task.schema ? await validate(task.name, task.schema, payload) : payload };
   } catch (error) {
-    return { inputError: isError(error) ? error.message : String(error) };
+    if (text === undefined && !(error instanceof Refusal)) throw error;
+    return unreadable(error);
   }
+}
+
+function unreadable(error: unknown): Decoded {
+  return { inputError: isError(error) ? error.message : String(error) };
 }

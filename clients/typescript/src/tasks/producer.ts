@@ -7,11 +7,12 @@ import { checkFlag, checkNames, isIntegerIn, warn } from "../checks.js";
 import { nodesOf, type Client } from "../client/index.js";
 import { produce } from "../client/publish.js";
 import { shared } from "../copies.js";
+import { ConflictError } from "../errors.js";
 import { checkIdempotencyKey, encodeBatch, HAS_DATE, type Outgoing } from "../message.js";
 import { encodeRow, insertPrepared } from "../outbox.js";
 import { BATCH_BYTES_MAX } from "../request.js";
 import { currentAttempt } from "../runner/attempt.js";
-import { delayUntil, FollowUps } from "../runner/follow-ups.js";
+import { delayUntil, FollowUps, type Target } from "../runner/follow-ups.js";
 import type { Topic } from "../views.js";
 import { encodeInput } from "./input.js";
 import { JobHandle } from "./job.js";
@@ -19,6 +20,7 @@ import { deriveKey } from "./key.js";
 import { headersOf, isUnique } from "./options.js";
 import { enclosure } from "./steps/enclosure.js";
 import { isInProvidedTransaction } from "./steps/transactions.js";
+import type { Codec, Upload } from "./store/codec.js";
 import type { Definition, EnqueueOptions, FollowUpOptions, OutboxEnqueueOptions } from "./task.js";
 import { asMessage, isTopicMissing, openTopic, priorityConflict } from "./topic.js";
 
@@ -27,6 +29,7 @@ export interface Child {
   readonly name: string;
   readonly client: Client;
   readonly producer: Producer;
+  readonly codec: Codec;
   /** Whether one of its jobs blocks or supersedes another with the same key. */
   readonly hasExclusiveKeys: boolean;
   /** Calls its function directly. */
@@ -41,8 +44,11 @@ export function childOf(task: unknown): Child {
   return child;
 }
 
+/** A symbol, because a message may have no unknown names. */
+const UPLOAD = Symbol("upload");
+
 /** A job that is ready for its request. */
-export type Encoded = JobOptions & { value: unknown };
+export type Encoded = JobOptions & { value: unknown; [UPLOAD]?: Upload };
 type JobOptions = EnqueueOptions & { headers?: Record<string, string> };
 
 export class Producer {
@@ -56,16 +62,17 @@ export class Producer {
   }
 
   async enqueue(client: Client, input: unknown, given: EnqueueOptions): Promise<JobHandle> {
-    const { name, schema } = this.#task;
+    const { name, schema, codec } = this.#task;
     const options = this.#checkDirect(given);
     this.#check(options);
     const { payload } = await encodeInput(name, schema, input);
 
     const jobOptions = this.#jobOptions(options, payload);
-    const published = await this.#publish(client, jobOptions, () =>
-      client.publish(name, asMessage(payload), publishOptions(jobOptions)),
+    const { json, upload } = codec.pack(payload, jobOptions);
+    const published = await this.#publish(client, jobOptions, upload && [upload], () =>
+      client.publish(name, asMessage(json), publishOptions(jobOptions)),
     );
-    return new JobHandle(client, published.id);
+    return new JobHandle(client, published.id, codec);
   }
 
   async enqueueMany(client: Client, inputs: readonly unknown[], given: EnqueueOptions): Promise<JobHandle[]> {
@@ -79,25 +86,30 @@ export class Producer {
     const published = await this.publishMany(client, jobs, (messages) =>
       produce(nodesOf(client), this.#task.name, messages, idempotencyKey, request),
     );
-    return published.map(({ id }) => new JobHandle(client, id));
+    return published.map(({ id }) => new JobHandle(client, id, this.#task.codec));
   }
 
   /** Validates a batch without a request. `defaultKey` is that of the jobs' parent. */
   async encodeMany(inputs: readonly unknown[], options: EnqueueOptions, defaultKey?: string): Promise<Encoded[]> {
-    const { name, schema } = this.#task;
+    const { name, schema, codec } = this.#task;
     if (!Array.isArray(inputs)) throw new TypeError("inputs must be an array");
     if (inputs.length > BATCH_MAX) throw new RangeError(`a batch has up to ${BATCH_MAX} jobs, not ${inputs.length}`);
     this.#check(options);
 
     const encoded = await Promise.all(Array.from(inputs, (input) => encodeInput(name, schema, input)));
     const keyed = { ...options, key: options.key ?? defaultKey };
-    return encoded.map(({ payload }) => ({ ...this.#jobOptions(keyed, payload), value: asMessage(payload) }));
+    return encoded.map(({ payload }) => {
+      const jobOptions = this.#jobOptions(keyed, payload);
+      const { json, upload } = codec.pack(payload, jobOptions);
+      return { ...jobOptions, value: asMessage(json), [UPLOAD]: upload };
+    });
   }
 
-  /** Calls `send` with the messages of at least one job, when their topic is ready. */
+  /** Calls `send` with the messages of at least one job, when their topic is ready and the store has their inputs. */
   publishMany<T>(client: Client, jobs: Encoded[], send: (messages: Outgoing[]) => Promise<T>): Promise<T> {
+    const uploads = jobs.flatMap((job) => job[UPLOAD] ?? []);
     // The jobs differ at most in their derived keys, so the first shows what the topic must support.
-    return this.#publish(client, jobs[0] as Encoded, () => send(jobs.map(publishOptions)));
+    return this.#publish(client, jobs[0] as Encoded, uploads, () => send(jobs.map(publishOptions)));
   }
 
   /** A job's commits and waits go to its own cluster, where no worker of another app may ever look. */
@@ -115,7 +127,7 @@ export class Producer {
   }
 
   async insert(client: Client, input: unknown, given: OutboxEnqueueOptions): Promise<string> {
-    const { name, schema } = this.#task;
+    const { name, schema, codec } = this.#task;
     checkNames(given, OUTBOX_OPTIONS, "the options with a connection");
     const { connection, table, ...options } = given;
     this.#check(options);
@@ -126,12 +138,14 @@ export class Producer {
 
       // The relay creates no topic, so the row would be stuck without one.
       this.#checkPriority(client, await this.#topicOf(client), jobOptions);
-      return encodeRow(name, asMessage(payload), { ...publishOptions(jobOptions), table });
+      const { json, upload } = codec.pack(payload, jobOptions);
+      if (upload) await this.#put(client, [upload]);
+      return encodeRow(name, asMessage(json), { ...publishOptions(jobOptions), table });
     });
   }
 
   async followUp(client: Client, input: unknown, options: FollowUpOptions): Promise<void> {
-    const { name, schema } = this.#task;
+    const { name, schema, codec } = this.#task;
     checkNames(options, CHILD_OPTIONS, "the options of a follow-up");
     this.#check(options);
 
@@ -150,14 +164,16 @@ export class Producer {
     this.checkNodes(client, attempt.urls);
 
     attempt.followUps ??= new FollowUps();
-    await attempt.followUps.add({ name, reopen: () => this.#open(client) }, async () => {
+    const target: Target = { name, reopen: () => this.#open(client), put: (uploads) => this.#put(client, uploads) };
+    await attempt.followUps.add(target, async () => {
       const { payload } = await encodeInput(name, schema, input);
       const jobOptions = this.#jobOptions(options, payload);
       // In an outage, a request would keep the function from finishing. The commit creates a missing topic.
       if (jobOptions.priority) this.#checkPriority(client, await this.#topicOf(client), jobOptions);
 
-      const [message] = encodeBatch([{ ...publishOptions(jobOptions), value: asMessage(payload) }]);
-      return { message: message as object, runAt: options.runAt };
+      const { json, upload } = codec.pack(payload, jobOptions);
+      const [message] = encodeBatch([{ ...publishOptions(jobOptions), value: asMessage(json) }]);
+      return { message: message as object, runAt: options.runAt, upload };
     });
   }
 
@@ -212,9 +228,16 @@ export class Producer {
   }
 
   /** Calls `send` when the topic is ready, and once more if it has to be created again. */
-  async #publish<T>(client: Client, options: EnqueueOptions, send: () => Promise<T>, mayRecreate = true): Promise<T> {
+  async #publish<T>(
+    client: Client,
+    options: EnqueueOptions,
+    uploads: Upload[] | undefined,
+    send: () => Promise<T>,
+    mayRecreate = true,
+  ): Promise<T> {
     const opening = this.#topicOf(client);
     this.#checkPriority(client, await opening, options);
+    if (uploads?.length) await this.#put(client, uploads);
 
     try {
       return await send();
@@ -222,7 +245,17 @@ export class Producer {
       if (!mayRecreate || !isTopicMissing(error)) throw error;
     }
     if (this.#topics.get(client) === opening) this.#topics.delete(client);
-    return this.#publish(client, options, send, false);
+    return this.#publish(client, options, uploads, send, false);
+  }
+
+  async #put(client: Client, uploads: Upload[]): Promise<void> {
+    const { name, codec } = this.#task;
+    if ((await this.#topicOf(client)).schema_version > 0) {
+      this.#topics.delete(client);
+      const remedy = "Raise the app's inlineBytes, or check the input with the task's `schema` instead.";
+      throw new ConflictError(`the topic ${name} has a schema, which cannot check an input in the store`, { remedy });
+    }
+    await codec.put(uploads);
   }
 
   #checkPriority(client: Client, topic: Topic, options: EnqueueOptions): void {

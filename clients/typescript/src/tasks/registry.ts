@@ -3,6 +3,7 @@
 import { warn } from "../checks.js";
 import { shared } from "../copies.js";
 import type { Middleware } from "../runner/middleware.js";
+import { Codec, type StoreOptions } from "./store/codec.js";
 import type { Definition } from "./task.js";
 import type { DeadHandler } from "./worker/dead.js";
 
@@ -15,6 +16,7 @@ export class Registry {
   readonly name: string | undefined;
   /** Whether the name was omitted, which only one project on a local broker may do. */
   readonly isLocalOnly: boolean;
+  readonly codec: Codec;
   /** By the names of their topics. */
   readonly tasks = new Map<string, Definition>();
   readonly middleware: Middleware[] = [];
@@ -26,7 +28,7 @@ export class Registry {
   /** The jobs that a drain has suspended in a wait for other jobs, or for a signal without a timeout, by their ids. */
   readonly waits = new Map<string, { group: string; isForSignal: boolean }>();
 
-  constructor(given: unknown) {
+  constructor(given: unknown, options: StoreOptions) {
     const name = given ?? undefined;
     if (name !== undefined && !(typeof name === "string" && NAME.test(name))) {
       const rule = 'up to 64 letters, digits, "_" and "-", with single dots between them';
@@ -34,6 +36,7 @@ export class Registry {
     }
     this.name = name;
     this.isLocalOnly = given === undefined;
+    this.codec = new Codec(name, options);
   }
 
   topicOf(task: string): string {

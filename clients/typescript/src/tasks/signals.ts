@@ -1,7 +1,15 @@
-/** What the sender of a signal and the step that waits for it have in common. */
+/** Sends a signal to a job. */
+
+import { isDeepStrictEqual } from "node:util";
 
 import { pathOfId } from "../client/jobs.js";
 import { shareClasses } from "../copies.js";
+import { InvalidRequestError, JobConflictError } from "../errors.js";
+import type { Nodes } from "../nodes.js";
+import { send } from "../request.js";
+import { copyForReader, findExcess } from "./json.js";
+import { GROUP } from "./options.js";
+import { isPacked, type Codec, type Owner } from "./store/codec.js";
 
 export interface SignalResult<Value = unknown> {
   /** Whether the job has stored this value. It may never wait for it. */
@@ -20,6 +28,48 @@ export class SignalTimeoutError extends Error {
     super(`the signal "${signal}" has not arrived in time`);
     this.signal = signal;
   }
+}
+
+export async function sendSignal(
+  nodes: Nodes,
+  codec: Codec,
+  id: string,
+  name: string,
+  given: unknown,
+): Promise<SignalResult> {
+  checkSignalName(name);
+  const value = copyForReader(given, "signal");
+  const excess = findExcess(value, `the signal "${name}"`, codec.valueMax);
+  if (excess) throw new InvalidRequestError(excess);
+
+  const query = { group: GROUP };
+  const owner = codec.isLarge(value)
+    ? await send<Owner>(nodes, { method: "GET", path: `${pathOfId(id)}/key`, query })
+    : {};
+  const { json, upload } = codec.pack(value, owner);
+  if (upload) await codec.put([upload]);
+
+  const path = `${pathOfSignals(id)}/${encodeURIComponent(name)}`;
+  // The body can be any JSON value.
+  const body = { toJSON: () => json };
+  const { accepted, value: winner } = await send<SignalResult>(nodes, {
+    method: "POST",
+    path,
+    query,
+    body,
+    onRounded: JSON.stringify,
+  }).catch(explainConflict);
+  if (accepted) return { accepted, value };
+
+  // Equal values have different references if their JSON differs, as in the order of its names.
+  const first = isPacked(winner) ? await codec.unpack(winner) : winner;
+  return { accepted: isDeepStrictEqual(first, value), value: first };
+}
+
+function explainConflict(error: unknown): never {
+  if (!(error instanceof JobConflictError)) throw error;
+  const { problem, code, status, job } = error;
+  throw new JobConflictError(problem, { code, status, job, remedy: "A job that has ended takes no signal." });
 }
 
 export function checkSignalName(name: unknown): asserts name is string {

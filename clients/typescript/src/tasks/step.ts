@@ -14,7 +14,8 @@ import type { EnqueueOptions, RunningJob, Stored, Task } from "./task.js";
  */
 export interface Step {
   /**
-   * Calls a function, and saves its value as JSON of up to 1 MiB. Its exception is saved only if a later step begins.
+   * Calls a function, and saves its value as JSON of up to 1 MiB, or more if the app has a `store`. Its exception is
+   * saved only if a later step begins.
    *
    * The function runs again if its worker fails before the save. It can call `save`, `load`, `progress` and `emit`.
    */

@@ -15,6 +15,7 @@ import type { Registry } from "./registry.js";
 import type { Step } from "./step.js";
 import { Steps } from "./steps/attempt.js";
 import { DirectCall } from "./steps/inline.js";
+import type { Codec } from "./store/codec.js";
 import type { DeadHandler } from "./worker/dead.js";
 
 /** The attempt in which a function runs. */
@@ -110,6 +111,8 @@ export interface Definition {
   name: string;
   schema: StandardSchema | undefined;
   options: TaskOptions;
+  /** That of its app. */
+  codec: Codec;
   handler: (input: unknown, job: RunningJob) => unknown;
   deadHandlers: DeadHandler[];
 }
@@ -119,16 +122,17 @@ export function createTask(
   app: { readonly client: Client },
   registry: Registry,
 ): Task<unknown, unknown> {
-  const { name, options } = definition;
+  const { name, options, codec } = definition;
   const producer = new Producer(definition);
   const child: Child = {
     name,
     producer,
+    codec,
     hasExclusiveKeys: hasExclusiveKeys(options),
     get client() {
       return app.client;
     },
-    call: (input, provided) => callDirectly(definition, registry, new DirectCall(app.client, provided), input),
+    call: (input, provided) => callDirectly(definition, registry, new DirectCall(app.client, codec, provided), input),
   };
 
   async function call(input: unknown): Promise<unknown> {

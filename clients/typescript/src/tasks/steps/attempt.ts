@@ -2,23 +2,24 @@
 
 import { types } from "node:util";
 
-import { checkFlag, checkNames, checkNoOptions, checkNoTimestamp, DELAY_MAX_MS } from "../../checks.js";
+import { checkFlag, checkNames, checkNoOptions, checkNoTimestamp, DELAY_MAX_MS, isError } from "../../checks.js";
 import { surround, type Middleware } from "../../runner/middleware.js";
+import type { Job } from "../../views.js";
 import { checkSchema } from "../input.js";
 import { JobHandle, ResultTimeoutError } from "../job.js";
-import { CHILD_OPTIONS, childOf } from "../producer.js";
+import { CHILD_OPTIONS, childOf, type Child } from "../producer.js";
 import { checkSignalName } from "../signals.js";
 import type { ChildOptions, SignalOptions, Step, StepOptions, StepWaitOptions } from "../step.js";
 import { checkCount, digestOf } from "./children.js";
 import { enclosure, runningStepOf, type RunningStep } from "./enclosure.js";
 import type { Host } from "./host.js";
 import { Done, loop } from "./loop.js";
-import { findOutcomes, isPermanent, restore, setOutcomes, type Outcome } from "./saved/outcomes.js";
+import { findOutcomes, isPermanent, outcomeOf, setOutcomes } from "./saved/outcomes.js";
 import { Refusal } from "./refusal.js";
 import { Run, type Ending, type Perform, type Result } from "./run.js";
 import { toJson, type Forms, type SavedValues } from "./saved/index.js";
 import { awaitSignal } from "./signals.js";
-import { awaitOutcomes } from "./wait.js";
+import { awaitEnds, readResults } from "./wait.js";
 
 export class Steps implements Step {
   readonly #host: Host;
@@ -147,13 +148,12 @@ export class Steps implements Step {
     return await this.#run.step<"wait", T>(name, "wait", async (turn, saved) => {
       checkCount(turn.name, jobs);
       const ids = jobs.map(({ id }) => id);
+      const statuses = saved ? undefined : await awaitEnds(this.#run, this.#host, turn, jobs, timeoutMs);
       const outcomes = saved
         ? await findOutcomes(this.#saved, turn.name, saved, ids)
-        : await awaitOutcomes(this.#run, this.#host, turn, jobs, timeoutMs);
-      // The function may change the results that it gets, so their JSON is taken now.
-      const texts = outcomes.map((outcome) => JSON.stringify(outcome));
-      const results = texts.map((text) => restore(JSON.parse(text) as Outcome));
-      const errors = results.filter((_, index) => "error" in (outcomes[index] as Outcome));
+        : ids.map((id, index) => outcomeOf(id, statuses?.[index] as Job));
+      const { results, texts } = await readResults(this.#host, jobs, outcomes, statuses);
+      const errors = results.filter(isError);
 
       for (const [index, id] of ids.entries()) if (!(results[index] instanceof ResultTimeoutError)) children.delete(id);
       if (!saved) this.#run.reporter.release();
@@ -180,7 +180,7 @@ export class Steps implements Step {
 
   async save(name: string, value: unknown): Promise<void> {
     checkNoOptions(arguments[2]);
-    await this.#run.save(name, (fullName) => toJson(fullName, value));
+    await this.#run.save(name, (fullName) => this.#saved.toJson(fullName, value));
   }
 
   async load<T>(name: string): Promise<T | undefined> {
@@ -240,7 +240,7 @@ export class Steps implements Step {
       const result = await (use ? action(running.job) : action());
       // A function that was told to stop may have returned without doing its work.
       this.#host.throwIfStopped();
-      return toJson(running.name, result);
+      return this.#saved.toJson(running.name, result);
     };
     if (!use) return enclosure.run(running, call);
 
@@ -294,7 +294,7 @@ export class Steps implements Step {
       const order = await this.#run.overtakes.watchApart(turn, saved?.order);
 
       if (saved) {
-        if (call === "map") checkInputs(turn.name, saved, inputs);
+        if (call === "map") checkInputs(turn.name, saved, inputs, child);
         const value = remember(saved.ids);
         if (order ? order.number !== undefined : !turn.overlaps)
           return this.#run.replay(turn, { ...saved, order }, value);
@@ -304,7 +304,7 @@ export class Steps implements Step {
         return this.#run.complete(turn, { form: saved, value, isSaved: true });
       }
 
-      const checked = digestOf(turn.name, inputs);
+      const checked = digestOf(turn.name, inputs, child);
       const digest = call === "map" ? checked : undefined;
       return this.#run.perform(turn, async () => {
         if (inputs.length === 0) return { form: { $step: "children", ids: [], digest }, value: [] };
@@ -319,7 +319,7 @@ export class Steps implements Step {
         return { form, value: remember(ids), isSaved: true };
       });
     });
-    return ids.map((id) => this.#host.handleOf(id) as JobHandle<T>);
+    return ids.map((id) => this.#host.handleOf(id, child.codec) as JobHandle<T>);
   }
 }
 
@@ -330,8 +330,8 @@ function checkTimeout(timeoutMs: number): void {
 }
 
 /** The children of a `map` are matched by position. The values of 0.5.0 have no digest. */
-function checkInputs(name: string, { ids, digest }: Forms["children"], inputs: readonly unknown[]): void {
-  if (ids.length === inputs.length && (!digest || digest === digestOf(name, inputs))) return;
+function checkInputs(name: string, { ids, digest }: Forms["children"], inputs: readonly unknown[], child: Child): void {
+  if (ids.length === inputs.length && (!digest || digest === digestOf(name, inputs, child))) return;
   const remedy = "get them from a run step, so that every run has the same";
   throw new Refusal(`the map "${name}" was saved for other inputs; ${remedy}`);
 }

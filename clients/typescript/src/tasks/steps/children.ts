@@ -1,8 +1,10 @@
 /** What the steps `start` and `map` check and add before they enqueue children. */
 
+import { createHash } from "node:crypto";
+
 import { copyAsJson } from "../json.js";
 import { canonical } from "../key.js";
-import { BATCH_MAX } from "../producer.js";
+import { BATCH_MAX, type Child } from "../producer.js";
 import { BATCH_BYTES_MAX } from "../../request.js";
 import { Refusal } from "./refusal.js";
 import { sha256 } from "./saved/names.js";
@@ -13,15 +15,19 @@ export function checkCount(name: string, items: readonly unknown[]): void {
 }
 
 /** Identifies the inputs of a step. It calls no schema, which could judge a saved step by the time of its resume. */
-export function digestOf(name: string, inputs: readonly unknown[]): string {
+export function digestOf(name: string, inputs: readonly unknown[], { codec }: Child): string {
+  const hash = createHash("sha256").update("[");
   let bytes = 0;
-  const texts = Array.from(inputs, (input: unknown = {}) => {
+  for (const [index, input = {}] of inputs.entries()) {
     const text = textOf(name, input);
     bytes += Buffer.byteLength(text);
-    if (bytes > BATCH_BYTES_MAX) throw new Refusal(`the inputs of the step "${name}" exceed 16 MiB; pass references`);
-    return text;
-  });
-  return sha256(`[${texts.join()}]`).slice(0, 32);
+    // With a store, only the request shows how much is left of the inputs.
+    if (bytes > BATCH_BYTES_MAX && !codec.hasStore) {
+      throw new Refusal(`the inputs of the step "${name}" exceed 16 MiB; pass references, or give the app a store`);
+    }
+    hash.update(index > 0 ? `,${text}` : text);
+  }
+  return hash.update("]").digest("hex").slice(0, 32);
 }
 
 function textOf(name: string, input: unknown): string {

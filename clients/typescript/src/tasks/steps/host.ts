@@ -4,6 +4,7 @@ import type { Job } from "../../views.js";
 import type { JobHandle } from "../job.js";
 import type { Child } from "../producer.js";
 import type { ChildOptions } from "../step.js";
+import type { Codec } from "../store/codec.js";
 import type { RunningJob } from "../task.js";
 import type { Storage } from "./saved/index.js";
 
@@ -45,7 +46,8 @@ export interface Host extends Storage {
   close(): void;
   /** Stores children together with the value of their step, and returns their ids. Nothing means that it must be repeated later. */
   start(start: Start): Promise<string[] | undefined>;
-  handleOf(id: string): JobHandle;
+  /** @param codec That of the job's app, if it may be another. */
+  handleOf(id: string, codec?: Codec): JobHandle;
   readSignal(name: string): Promise<Signal | undefined>;
   /** Whether every job in the saved value `waiting_for` has ended. It reads none of their results. */
   haveAllEnded(): Promise<boolean>;

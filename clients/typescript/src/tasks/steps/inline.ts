@@ -12,6 +12,7 @@ import { storable } from "../../runner/settlement.js";
 import type { Job } from "../../views.js";
 import { errorOf, JobHandle } from "../job.js";
 import { blankJob, readStatuses } from "../statuses.js";
+import { wrap, type Codec } from "../store/codec.js";
 import type { RunningJob } from "../task.js";
 import type { Host, Signal, Start } from "./host.js";
 import { NOTHING_SAVED, type Read } from "./saved/index.js";
@@ -24,6 +25,8 @@ export class DirectCall implements Host {
   isInFunction = true;
   readonly followUps = 0;
   readonly skipsDelays = true;
+  readonly codec: Codec;
+  readonly owner = {};
   /** The values of middleware, which the children get too. */
   readonly provided: unknown;
   readonly #client: Client;
@@ -32,9 +35,14 @@ export class DirectCall implements Host {
   /** The step that has used each signal. */
   readonly #users = new Map<string, string>();
 
-  constructor(client: Client, provided: unknown) {
+  constructor(client: Client, codec: Codec, provided: unknown) {
+    this.codec = codec.inMemory();
     this.#client = client;
     this.provided = provided;
+  }
+
+  persist<T>(_action: string, request: () => Promise<T>): Promise<T> {
+    return request();
   }
 
   read(): Promise<Read> {
@@ -64,7 +72,7 @@ export class DirectCall implements Host {
 
     const ids = [];
     for (const input of inputs) {
-      const end = await child.call(input, this.provided).then(successOf, deathOf);
+      const end = await child.call(input, this.provided).then((result) => successOf(result, child.codec), deathOf);
       const id = `inline-${this.#children.size + 1}`;
       this.#children.set(id, new InlineJob(this.#client, { ...blankJob(id), topic: child.name, attempts: 1, ...end }));
       ids.push(id);
@@ -79,7 +87,7 @@ export class DirectCall implements Host {
   readSignal(name: string): Promise<Signal | undefined> {
     const text = this.#signals?.get(name);
     if (text === undefined) return Promise.resolve(undefined);
-    return Promise.resolve({ value: JSON.parse(text) as unknown, used_by: this.#users.get(name) ?? null });
+    return Promise.resolve({ value: wrap(JSON.parse(text)), used_by: this.#users.get(name) ?? null });
   }
 
   haveAllEnded(): Promise<boolean> {
@@ -92,7 +100,9 @@ export class DirectCall implements Host {
 
     const ids = jobs.filter((job) => !(job instanceof InlineJob)).map(({ id }) => id);
     const stored = await readStatuses(this.#client, ids);
-    return jobs.map((job) => (job instanceof InlineJob ? job.end : (stored.shift() as Job)));
+    return jobs.map((job) =>
+      job instanceof InlineJob ? { ...job.end, result: wrap(job.end.result) } : (stored.shift() as Job),
+    );
   }
 }
 
@@ -119,9 +129,9 @@ class InlineJob extends JobHandle {
   }
 }
 
-function successOf(result: unknown): Partial<Job> {
+function successOf(result: unknown, codec: Codec): Partial<Job> {
   try {
-    return { ...DONE, result: result === undefined || result instanceof Publish ? null : storable(result) };
+    return { ...DONE, result: result === undefined || result instanceof Publish ? null : storable(result, codec) };
   } catch (error) {
     return { ...DONE, result: null, result_error: isError(error) ? error.message : String(error) };
   }

@@ -13,6 +13,7 @@ import { JobHandle, type Progress } from "../job.js";
 import type { Encoded } from "../producer.js";
 import { pathOfSignals } from "../signals.js";
 import { progressRequest, readStatuses } from "../statuses.js";
+import type { Codec, Owner } from "../store/codec.js";
 import type { RunningJob } from "../task.js";
 import { ancestorOf, ANCESTORS } from "./children.js";
 import type { Host, Signal, Start } from "./host.js";
@@ -22,12 +23,14 @@ import type { Save } from "./saved/pending.js";
 
 interface Options {
   log: Log;
+  codec: Codec;
   skipsDelays: boolean;
   graceMs: number;
 }
 
 export class LeasedJob implements Host {
   readonly skipsDelays: boolean;
+  readonly codec: Codec;
   readonly #client: Client;
   readonly #attempt: Attempt;
   readonly #requests: StepRequests;
@@ -37,7 +40,8 @@ export class LeasedJob implements Host {
   /** The broker takes a start for a repeat if a later one has overtaken it, so they are sent one at a time. */
   #starting: Promise<unknown> = Promise.resolve();
 
-  constructor(client: Client, attempt: Attempt, { log, skipsDelays, graceMs }: Options) {
+  constructor(client: Client, attempt: Attempt, { log, codec, skipsDelays, graceMs }: Options) {
+    this.codec = codec;
     this.#graceMs = graceMs;
     this.skipsDelays = skipsDelays;
     this.#client = client;
@@ -51,6 +55,10 @@ export class LeasedJob implements Host {
 
   get job(): RunningJob {
     return this.#attempt.job;
+  }
+
+  get owner(): Owner {
+    return this.#attempt.message;
   }
 
   get functions(): readonly object[] {
@@ -86,6 +94,10 @@ export class LeasedJob implements Host {
     this.#requests.close();
   }
 
+  persist<T>(action: string, request: () => Promise<T>): Promise<T> {
+    return this.#requests.persist(action, request);
+  }
+
   async read(query: ReadQuery): Promise<Read> {
     const { id, group, cause } = this.#attempt.fields;
     if (cause === "first") return NOTHING_SAVED;
@@ -111,17 +123,16 @@ export class LeasedJob implements Host {
   }
 
   async start(start: Start): Promise<string[] | undefined> {
-    const jobs = await this.#encode(start);
-    const starting = this.#starting.then(() => {
-      const number = ++this.#writes;
-      const { producer, client } = start.child;
-      return this.#requests.persist("start its children", () =>
-        producer.publishMany(client, jobs, (messages) => this.#sendStart(start, number, messages)),
-      );
-    });
-    this.#starting = starting.catch(() => undefined);
-
     try {
+      const jobs = await this.#encode(start);
+      const starting = this.#starting.then(() => {
+        const number = ++this.#writes;
+        const { producer, client } = start.child;
+        return this.#requests.persist("start its children", () =>
+          producer.publishMany(client, jobs, (messages) => this.#sendStart(start, number, messages)),
+        );
+      });
+      this.#starting = starting.catch(() => undefined);
       return await starting;
     } catch (error) {
       const isTooLarge = error instanceof InvalidRequestError && (error.status ?? 413) === 413;
@@ -130,8 +141,8 @@ export class LeasedJob implements Host {
     }
   }
 
-  handleOf(id: string): JobHandle {
-    return new JobHandle(this.#client, id);
+  handleOf(id: string, codec = this.codec): JobHandle {
+    return new JobHandle(this.#client, id, codec);
   }
 
   async readSignal(name: string): Promise<Signal | undefined> {

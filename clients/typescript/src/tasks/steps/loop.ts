@@ -4,10 +4,9 @@ import { BATCH_MAX } from "../producer.js";
 import { pendingFollowUps, Refusal } from "./refusal.js";
 import type { Scope } from "./saved/names.js";
 import type { Run } from "./run.js";
-import { toJson } from "./saved/index.js";
 import type { Host } from "./host.js";
 import type { Turn } from "./turns.js";
-import { awaitOutcomes } from "./wait.js";
+import { awaitEnds } from "./wait.js";
 
 /** What a round returns to end its loop. */
 export class Done<Value = unknown> {
@@ -42,7 +41,7 @@ export async function loop(
   const start = await run.step<"loop", Start | { done: unknown }>(name, "loop", async (turn, saved) => {
     outer.prefixOf(name);
     if (saved && "done" in saved) return run.replay(turn, saved, { done: saved.done });
-    const state = saved ? saved.state : toJson(turn.name, initial);
+    const state = saved ? saved.state : run.saved.toJson(turn.name, initial);
     // Each round replaces the loop's value, so the steps that overtake it are saved apart.
     await run.overtakes.watchApart(turn);
     run.turns.beginLoop(turn);
@@ -90,9 +89,9 @@ async function runRounds(
 
     position = await run.endRound<Position>(name, scope, (turn) => {
       if (host.followUps > 0) throw pendingFollowUps(turn.name);
-      if (!(result instanceof Done)) return { state: toJson(turn.name, result) };
+      if (!(result instanceof Done)) return { state: run.saved.toJson(turn.name, result) };
       turn.extendBackTo(start.turn);
-      return { done: toJson(turn.name, Done.valueIn(result)) };
+      return { done: run.saved.toJson(turn.name, Done.valueIn(result)) };
     });
   }
   return position.done;
@@ -103,7 +102,7 @@ async function waitForChildren(run: Run, host: Host, outer: Scope, scope: Scope)
   const jobs = [...scope.children].map((id) => host.handleOf(id));
   for (let start = 0; start < jobs.length; start += BATCH_MAX) {
     await run.hiddenStep(`${scope.prefix}$children.${start}`, outer, async (turn) => {
-      await awaitOutcomes(run, host, turn, jobs.slice(start, start + BATCH_MAX), Infinity);
+      await awaitEnds(run, host, turn, jobs.slice(start, start + BATCH_MAX), Infinity);
       run.turns.remove(turn);
       return { value: undefined };
     });

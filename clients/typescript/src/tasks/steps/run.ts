@@ -188,7 +188,7 @@ export class Run {
 
       const saved = this.saved.find<keyof Forms>(name, kind, "error", "open");
       if (saved?.$step === "open") turn.saved = await this.overtakes.resolve(saved.order);
-      const found = saved?.$step === "open" ? undefined : saved;
+      const found = saved?.$step === "open" ? undefined : saved && (await this.saved.unpack(name, saved));
       if (digests && found?.digests) checkReplay(name, found.digests, digests);
       if (call !== undefined) this.#skips.begin(name, call, found === undefined);
       if (kind === "wait") await this.#reachWait(name, found !== undefined);
@@ -348,7 +348,8 @@ export class Run {
       const name = scope.resolve(given).slice(scope.prefix.length);
       await this.saved.fetch(name);
       await this.#skips.read();
-      const saved = this.saved.find(name, "value");
+      const found = this.saved.find(name, "value");
+      const saved = found && (await this.saved.unpack(name, found));
       if (saved) this.reporter.skip(name);
       if (!runningStepOf(this.#owner)) this.#cursors.load(name, saved?.value);
       return saved?.value;

@@ -50,10 +50,10 @@ export async function awaitSignal(
 
     if (found) {
       if (found.used_by !== null) await checkUser(run.saved, found.used_by, signal);
-      const form = { ...waiting, value: found.value };
+      const form = await run.saved.unpack(turn.name, { ...waiting, value: found.value });
       const usedSignal = found.used_by === null ? signal : undefined;
       // A value that the schema rejects is saved too, so that the dead job shows it.
-      const value = await convert(wait, found.value).catch((error: unknown) => {
+      const value = await convert(wait, form.value).catch((error: unknown) => {
         run.saved.setForm(turn.name, form, { usedSignal });
         throw error;
       });

@@ -2,24 +2,26 @@
 
 import { idOf } from "../../client/jobs.js";
 import type { Job } from "../../views.js";
-import type { JobHandle } from "../job.js";
+import { CODEC, type JobHandle } from "../job.js";
 import { BATCH_MAX } from "../producer.js";
 import { isOver } from "../statuses.js";
+import { inParallel, isPacked } from "../store/codec.js";
 import type { Host } from "./host.js";
+import { Refusal } from "./refusal.js";
 import type { Run } from "./run.js";
 import { hiddenName, WAITING_FOR } from "./saved/names.js";
-import { outcomeOf, type Outcome } from "./saved/outcomes.js";
+import { outcomeOf, restore, type Outcome } from "./saved/outcomes.js";
 import { pauseUntil } from "./suspension.js";
 import type { Turn } from "./turns.js";
 
-/** Returns the outcomes of jobs when they have ended, or at the timeout. The job may be suspended instead. */
-export async function awaitOutcomes(
+/** Returns the statuses of jobs when they have ended, or at the timeout. The job may be suspended instead. */
+export async function awaitEnds(
   run: Run,
   host: Host,
   turn: Turn,
   jobs: JobHandle[],
   timeoutMs: number,
-): Promise<Outcome[]> {
+): Promise<Job[]> {
   const { saved, turns } = run;
   const given = jobs.map(idOf);
   const sinceName = hiddenName(turn.name, "since");
@@ -49,13 +51,42 @@ export async function awaitOutcomes(
       const statuses = await host.statusesOf(jobs, Math.max(timeoutMs, 0));
       const ids = statuses.map(idOf);
       if (!isListed(ids)) saved.setText(WAITING_FOR, JSON.stringify(ids));
-      if (isLate || statuses.every(isOver) || !host.leaveFunction) {
-        return given.map((id, index) => outcomeOf(id, statuses[index] as Job));
-      }
+      if (isLate || statuses.every(isOver) || !host.leaveFunction) return statuses;
       // The broker keeps the results of the jobs that a wait names, and where each superseded one leads.
       awaited = [...ids, ...given];
     }
 
     await turns.pause(turn, { ...pauseUntil(deadline, checks), jobs: [...new Set(awaited)].slice(0, BATCH_MAX) });
   }
+}
+
+/**
+ * Returns the result or the error of each job, and the JSON of its outcome. That keeps the reference of a stored result,
+ * so that erasing the job's key leaves no copy.
+ *
+ * @param statuses Set if the outcomes are not saved yet, so that a missing result can still become an error.
+ */
+export async function readResults(
+  host: Host,
+  jobs: JobHandle[],
+  outcomes: Outcome[],
+  statuses: Job[] | undefined,
+): Promise<{ results: unknown[]; texts: string[] }> {
+  // The function may change the results that it gets, so their JSON is taken now.
+  const texts = outcomes.map((outcome) => JSON.stringify(outcome));
+  const results = texts.map((text) => restore(JSON.parse(text) as Outcome));
+
+  const packed = results.flatMap((result, index) => (isPacked(result) ? { result, index } : []));
+  await inParallel(packed, async ({ result, index }) => {
+    const job = jobs[index] as JobHandle;
+    try {
+      results[index] = await host.persist("read a stored result", () => job[CODEC].unpack(result));
+    } catch (error) {
+      if (!statuses || !(error instanceof Refusal)) throw error;
+      const outcome = outcomeOf(job.id, { ...(statuses[index] as Job), result_error: error.message });
+      texts[index] = JSON.stringify(outcome);
+      results[index] = restore(outcome);
+    }
+  });
+  return { results, texts };
 }

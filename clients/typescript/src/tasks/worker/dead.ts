@@ -1,12 +1,13 @@
 /** The `onDead` handlers of a task. A worker runs them as one more task, whose jobs are the dead letters. */
 
-import type { Client } from "../../client/index.js";
+import { nodesOf, type Client } from "../../client/index.js";
 import type { Log } from "../../dispatcher/log.js";
 import { deadLetterTopicOf, type DeathFields, type TaskInfo } from "../../dispatcher/protocol.js";
 import { Reject } from "../../errors.js";
 import { Publish } from "../../message.js";
 import type { Attempt, Work } from "../../runner/attempt.js";
 import { findMistake } from "../../runner/handler.js";
+import { persist } from "../../runner/persist.js";
 import { JobHandle } from "../job.js";
 import { decodeInput } from "../listing.js";
 import { GROUP } from "../options.js";
@@ -33,8 +34,9 @@ export type DeadHandler<Input = unknown, Result = unknown> = (
   context: Context & Pick<RunningJob, "step">,
 ) => unknown;
 
-export function deadLetterInfo({ name, options }: Definition): TaskInfo {
-  return { name: deadLetterTopicOf(name), group: "on_dead", timeoutMs: options.timeoutMs };
+export function deadLetterInfo({ name, options, codec }: Definition): TaskInfo {
+  const hidesErrors = codec.hidesErrors || undefined;
+  return { name: deadLetterTopicOf(name), group: "on_dead", timeoutMs: options.timeoutMs, hidesErrors };
 }
 
 export function deadLetterWork(client: Client, registry: Registry, task: Definition, log: Log): Work {
@@ -56,11 +58,13 @@ export function deadLetterWork(client: Client, registry: Registry, task: Definit
       log.death({ topic: task.name, id, attempt: attempts }, cause);
     }
 
-    const details = { task: task.name, ...(await decodeInput(task, message.value)), attempts, reason, error };
-    const job = Object.assign(new JobHandle(client, id), details);
+    const persistence = { attempt, nodes: nodesOf(client), log, signal: attempt.signal };
+    const input = await persist(persistence, "read its input", () => decodeInput(task, message.value, message));
+    const details = { task: task.name, ...input, attempts, reason, error };
+    const job = Object.assign(new JobHandle(client, id, task.codec), details);
     await callAll(registry.deadHandlersOf(task), job, attempt);
   }
-  return { ...deadLetterInfo(task), middleware: [], functions: registry.deadHandlersOf(task), call };
+  return { ...deadLetterInfo(task), codec: task.codec, middleware: [], functions: registry.deadHandlersOf(task), call };
 }
 
 /** One handler that fails must not keep the others from running. `Reject` counts only if none needs a retry. */

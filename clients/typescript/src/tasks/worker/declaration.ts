@@ -10,6 +10,7 @@ import { encodeInput } from "../input.js";
 import { deriveKey } from "../key.js";
 import { headersOf, isUnique, settingsOf } from "../options.js";
 import type { Registry } from "../registry.js";
+import { wrap } from "../store/codec.js";
 import type { Definition } from "../task.js";
 import { asMessage } from "../topic.js";
 
@@ -56,7 +57,8 @@ async function scheduleOf({ name, schema, options }: Definition): Promise<object
   const sharedKey = options.ordered ? SCHEDULE_KEY : undefined;
   const key = isUnique(options) ? deriveKey(name, payload) : sharedKey;
   const headers = key ? headersOf(name, options) : {};
-  return scheduleRequest(name, "task", asMessage(payload), { cron, timeZone, key, headers }).body;
+  // The input is part of the code, and must outlast any expiry or erasure in a store.
+  return scheduleRequest(name, "task", asMessage(wrap(payload)), { cron, timeZone, key, headers }).body;
 }
 
 interface Location {

@@ -13,8 +13,9 @@ import { logOutages } from "../../outage.js";
 import { send } from "../../request.js";
 import type { Attempt, Work } from "../../runner/attempt.js";
 import { Runner, type RunnerOptions } from "../../runner/index.js";
+import { persist } from "../../runner/persist.js";
 import { Standby } from "../../standby/index.js";
-import { validate } from "../input.js";
+import { findPacked, validate } from "../input.js";
 import { GROUP, hasExclusiveKeys } from "../options.js";
 import type { Registry } from "../registry.js";
 import { Steps } from "../steps/attempt.js";
@@ -202,7 +203,7 @@ export class TaskWorker {
     const registry = this.#registry;
     // The command's first process may have had `onDead` handlers that this one's code lacks.
     const tasks = this.tasks.flatMap((task) => [
-      workOf(registry, task),
+      workOf(this.#client, registry, task, this.#log),
       deadLetterWork(this.#client, registry, task, this.#log),
     ]);
     const onFailure = this.#drain?.raiseErrors ? this.#fail : undefined;
@@ -218,7 +219,12 @@ export class TaskWorker {
     };
 
     const log = this.#log;
-    const options = { log, skipsDelays: this.#drain?.skipDelays ?? false, graceMs: this.#graceMs };
+    const options = {
+      log,
+      codec: registry.codec,
+      skipsDelays: this.#drain?.skipDelays ?? false,
+      graceMs: this.#graceMs,
+    };
     const newSteps = (attempt: Attempt): Steps => new Steps(new LeasedJob(this.#client, attempt, options));
     return new Runner(nodesOf(this.#client), { tasks, log, report, newSteps, onFailure, onFinished });
   }
@@ -239,17 +245,35 @@ function checkCount(served: number, withHandlers: number, all: number): void {
   }
 }
 
-function infoOf({ name, options }: Definition): TaskInfo {
-  return { name, group: GROUP, timeoutMs: options.timeoutMs };
+function infoOf({ name, options, codec }: Definition): TaskInfo {
+  return { name, group: GROUP, timeoutMs: options.timeoutMs, hidesErrors: codec.hidesErrors || undefined };
 }
 
-function workOf({ middleware }: Registry, task: Definition): Work {
-  const { name, schema, handler } = task;
-  function call({ message, job }: Attempt): unknown {
-    const payload = message.json();
+function workOf(client: Client, { middleware }: Registry, task: Definition, log: Log): Work {
+  const { name, schema, handler, codec, options } = task;
+  function loadInput(attempt: Attempt): Promise<void> | undefined {
+    const packed = findPacked(attempt.message.value);
+    if (!packed) return undefined;
+    return persist({ attempt, nodes: nodesOf(client), log, signal: attempt.signal }, "read its input", async () => {
+      attempt.inputText = await codec.read(packed, attempt.message);
+    });
+  }
+  function call(attempt: Attempt): unknown {
+    const { job } = attempt;
+    const payload = attempt.parseInput();
     return schema ? validate(name, schema, payload).then((input) => handler(input, job)) : handler(payload, job);
   }
-  return { ...infoOf(task), hasExclusiveKeys: hasExclusiveKeys(task.options), middleware, functions: [handler], call };
+
+  const functions = [handler];
+  return {
+    ...infoOf(task),
+    hasExclusiveKeys: hasExclusiveKeys(options),
+    codec,
+    middleware,
+    functions,
+    loadInput,
+    call,
+  };
 }
 
 /** The names of a worker's tasks, without the dead letters that it reads. */

@@ -2,13 +2,15 @@
 
 import { isObject } from "../../../checks.js";
 import { copyOutput, findExcess, VALUE_MAX } from "../../json.js";
+import { isPacked } from "../../store/codec.js";
 import type { SavedError } from "./errors.js";
 import { hiddenName, isStepName } from "./names.js";
-import { Pending, type Emitted, type Save, type SaveOptions } from "./pending.js";
+import { Pending, type Change, type Emitted, type Save, type SaveOptions } from "./pending.js";
+import { StoredValues, type StoreAccess } from "./stored.js";
 import { Refusal } from "../refusal.js";
 import type { Order } from "../turns.js";
 
-export interface Storage {
+export interface Storage extends StoreAccess {
   /** The values of the earlier attempts: one, or the newest that are older than `before`. */
   read(query: ReadQuery): Promise<Read>;
   /** Stores all of a save or nothing. Calls do not overlap, and `queued` returns the saves that wait for this one. */
@@ -39,6 +41,7 @@ export class SavedValues {
   /** The JSON of each value that is known, including the pending ones. */
   readonly #texts = new Map<string, string>();
   readonly #pending = new Pending();
+  readonly #stored: StoredValues;
   /** The prefixes under which the values of earlier attempts no longer count. */
   readonly #dropped = new Set<string>();
   #bytes = 0;
@@ -53,6 +56,7 @@ export class SavedValues {
 
   constructor(storage: Storage) {
     this.#storage = storage;
+    this.#stored = new StoredValues(storage);
   }
 
   /** Comes before `get` and `find` of this name. */
@@ -68,7 +72,8 @@ export class SavedValues {
   }
 
   async readPage(name: string): Promise<unknown> {
-    return (await this.#storage.read({ name })).values[name];
+    const page = (await this.#storage.read({ name })).values[name];
+    return isPacked(page) ? this.#stored.read(name, page) : page;
   }
 
   /** The names of the steps that earlier runs have reached. */
@@ -85,7 +90,7 @@ export class SavedValues {
     return text === undefined ? undefined : JSON.parse(text);
   }
 
-  /** The saved form of a step, which must be of one of these kinds, or `undefined`. */
+  /** The saved form of a step, which must be of one of these kinds, or `undefined`. `unpack` completes it. */
   find<Kind extends keyof Forms>(name: string, ...kinds: Kind[]): Forms[Kind] | undefined {
     const saved = this.get(name);
     if (saved === undefined) return undefined;
@@ -97,6 +102,16 @@ export class SavedValues {
     return form as Forms[Kind];
   }
 
+  /** Reads what a form has in the store. */
+  unpack<T extends Form>(name: string, form: T): Promise<T> {
+    return this.#stored.unpack(name, form, this.#pending.uploadOf(name));
+  }
+
+  /** Copies a value that a step is to save. */
+  toJson(name: string, value: unknown): unknown {
+    return toJson(name, value, this.#storage.codec.valueMax);
+  }
+
   /** Sets the value of a step. A plain value is saved without its tag if `find` can tell what it is. */
   setForm(name: string, form: Form, options?: SaveOptions): void {
     // Only the value that the broker has saved links a job to its children, so nothing may replace it.
@@ -105,12 +120,13 @@ export class SavedValues {
       return;
     }
 
-    const isPlain = form.$step === "value" && !form.order && !form.digests && !form.wrote && !isTagged(form.value);
-    this.set(name, isPlain ? form.value : form, options);
+    const { form: packed, upload } = this.#stored.pack(form);
+    const isPlain = packed.$step === "value" && !form.order && !form.digests && !form.wrote && !isTagged(packed.value);
+    this.set(name, isPlain ? packed.value : packed, { ...options, upload });
   }
 
   /** Changes a value for this attempt. `flush` stores it. */
-  set(name: string, value: unknown, options?: SaveOptions): void {
+  set(name: string, value: unknown, options?: Omit<Change, "text">): void {
     const text = JSON.stringify(value);
     if (options?.drop !== undefined) this.#drop(options.drop);
     this.checkRoom(name, Buffer.byteLength(text));
@@ -118,14 +134,16 @@ export class SavedValues {
   }
 
   /** As `set`, for JSON that no limit of the job may refuse. */
-  setText(name: string, text: string, options?: SaveOptions): void {
+  setText(name: string, text: string, options?: Omit<Change, "text">): void {
     this.#keep(name, text);
     this.#pending.set(name, { ...options, text });
   }
 
   /** Sets JSON that only `readPage` returns, and that counts toward no limit of the job. */
   setPage(name: string, text: string): void {
-    this.#pending.set(name, { text, isPage: true });
+    const { codec, owner } = this.#storage;
+    const { json, upload } = codec.hasStore ? codec.pack(JSON.parse(text), owner) : {};
+    this.#pending.set(name, { text: upload ? JSON.stringify(json) : text, isPage: true, upload });
   }
 
   /** Adds output for the next flush. */
@@ -154,9 +172,16 @@ export class SavedValues {
 
   /** Resolves when every value that was set before is stored. Concurrent steps share a request. */
   flush(): Promise<void> {
-    return (this.#writing = this.#writing.then(async () => {
-      while (!this.#pending.isEmpty) await this.#storage.write(this.#pending.take(), this.#pending.preview);
-    }));
+    return (this.#writing = this.#writing.then(() => this.#writeAll()));
+  }
+
+  async #writeAll(): Promise<void> {
+    const storage = this.#storage;
+    const pending = this.#pending;
+    while (!pending.isEmpty) {
+      if (pending.isReady) await storage.write(pending.take(), pending.preview);
+      else await storage.persist("store a value", () => storage.codec.put(pending.uploads));
+    }
   }
 
   #load(): Promise<void> {
@@ -185,6 +210,7 @@ export class SavedValues {
     for (const [name, value] of Object.entries(values)) {
       if (this.#texts.has(name) || this.#isDropped(name)) continue;
       this.keep(name, value);
+      this.#stored.note(name, value);
       const { names, bytes } = this.#unread;
       if (names > 0) this.#unread = { names: names - 1, bytes: bytes - this.#sizeOf(name) };
     }
@@ -265,7 +291,7 @@ export function withExtra(form: Form, fields: Common): Form {
 }
 
 /** A retry would repeat the step's work and fail in the same way, so the job is dead at once. */
-export function toJson(name: string, value: unknown): unknown {
+export function toJson(name: string, value: unknown, max = VALUE_MAX): unknown {
   let copy;
   try {
     copy = copyOutput(value, "value");
@@ -273,7 +299,7 @@ export function toJson(name: string, value: unknown): unknown {
     throw new Refusal(`"${name}" cannot be saved: ${(error as Error).message}`);
   }
 
-  const excess = findExcess(copy, `the value of "${name}"`, VALUE_MAX);
+  const excess = findExcess(copy, `the value of "${name}"`, max);
   if (excess) throw new Refusal(excess);
   return copy;
 }

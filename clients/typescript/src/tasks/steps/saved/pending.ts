@@ -1,5 +1,7 @@
 /** The changes that the broker does not have yet, and their division into saves. */
 
+import type { Upload } from "../../store/codec.js";
+
 /** The body of one request. */
 export interface Save {
   /** `first` is the number of values and marks that earlier saves of the lease have had. */
@@ -32,7 +34,7 @@ export interface SaveOptions {
   usedSignal?: string;
 }
 
-export type Change = SaveOptions & { text: string; isPage?: boolean };
+export type Change = SaveOptions & { text: string; isPage?: boolean; upload?: Upload };
 
 export class Pending {
   /** By name, oldest first. */
@@ -44,8 +46,28 @@ export class Pending {
     return this.#changes.size === 0 && this.#output.length === 0;
   }
 
+  /** Whether `take` has anything to return. The broker must get no reference before the store has its value. */
+  get isReady(): boolean {
+    const [first] = this.#changes.values();
+    return this.#output.length > 0 || (first !== undefined && !isUploading(first));
+  }
+
+  /** The values that the store does not have yet. */
+  get uploads(): Upload[] {
+    return [
+      ...this.#changes
+        .values()
+        .filter(isUploading)
+        .map(({ upload }) => upload as Upload),
+    ];
+  }
+
+  uploadOf(name: string): Upload | undefined {
+    return this.#changes.get(name)?.upload;
+  }
+
   set(name: string, change: Change): void {
-    this.#changes.set(name, { ...this.#changes.get(name), ...change });
+    this.#changes.set(name, { ...this.#changes.get(name), upload: undefined, ...change });
   }
 
   addOutput(emitted: Emitted[]): void {
@@ -64,7 +86,9 @@ export class Pending {
     if (this.#output.length > 0) return save;
 
     let count = save.output?.parts.length ?? 0;
-    for (const [name, { text, isPage, drop, isAdvance, usedSignal }] of this.#changes) {
+    for (const [name, change] of this.#changes) {
+      if (isUploading(change)) break;
+      const { text, isPage, drop, isAdvance, usedSignal } = change;
       const isFirst = bytes === 0;
       bytes +=
         Buffer.byteLength(JSON.stringify([name, drop ?? "", usedSignal && [usedSignal, name]])) +
@@ -89,7 +113,7 @@ export class Pending {
     copy.#outputTaken = this.#outputTaken;
 
     const saves = [];
-    while (!copy.isEmpty && saves.length < PREVIEW_MAX) saves.push(copy.take());
+    while (copy.isReady && saves.length < PREVIEW_MAX) saves.push(copy.take());
     return saves;
   };
 
@@ -118,6 +142,10 @@ export class Pending {
     this.#outputTaken += count;
     return bytes;
   }
+}
+
+function isUploading({ upload }: Change): boolean {
+  return upload !== undefined && !upload.isDone;
 }
 
 /** With its other fields, a body stays within the 1 MiB that proxies usually allow. A larger value goes alone. */
