@@ -12,7 +12,7 @@ import httpx
 import pytest
 
 from harness import until
-from mortarmq import Client, NotFoundError
+from mortarmq import Client, InvalidRequestError, NotFoundError
 from mortarmq.tasks import App, JobEvent, Reject, current_job, step
 from mortarmq.tasks._steps import output
 
@@ -253,6 +253,14 @@ def test_the_last_output_outlasts_an_outage(proxied, relay, is_stored):
     handle = job.enqueue()
     proxied.drain()
     assert stream(handle) == [(None, "a"), (None, "b")]
+
+
+def test_output_that_a_proxy_refuses_fails_the_attempt(proxied, relay):
+    relay.intercept = lambda route, forward: httpx.Response(413) if route == "ack" else forward()
+    handle = proxied.task(lambda: say("a"), name="job").enqueue()
+    with pytest.raises(InvalidRequestError, match="too large"):
+        proxied.drain()
+    assert handle.status()["state_name"] == "retrying"
 
 
 def test_a_job_that_reads_events_frees_its_slot(app, serve):

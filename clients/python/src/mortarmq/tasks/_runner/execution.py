@@ -125,6 +125,8 @@ class Execution:
         """Replaces its result and its follow-ups, but not an error."""
         self.rejection: BaseException | None = None
         """The `Reject` of an `on_dead` handler that has given up. The attempt still succeeds for the other handlers."""
+        self.output_error: Exception | None = None
+        """Why its last output was refused. It fails an attempt that would otherwise succeed."""
         self.function_context: Context | None = None
         """The context inside its middleware, if it has any. It has the parent for the span of its transaction."""
         self.cancel: Callable[[], object] | None = None

@@ -47,6 +47,8 @@ class Outcomes:
                 execution.check_result(result := execution.call())
             finally:
                 _close_steps(execution)
+            if execution.output_error:
+                raise execution.output_error
             self._report_rejection(execution)
             settlement = (
                 self._commit(execution, result) if _needs_writes(execution, result) else _end(execution, result)
@@ -73,6 +75,8 @@ class Outcomes:
             finally:
                 if execution.steps:
                     await asyncio.wrap_future(self._commit_threads.submit(_close_steps, execution))
+            if execution.output_error:
+                raise execution.output_error
             self._report_rejection(execution)
             if _needs_writes(execution, result):
                 commit = self._commit_threads.submit(copy_context().run, self._commit, execution, result)

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any, cast
 
 from ..._dispatcher.protocol import NO_STEP, PROGRESS, RECORD_BYTES_MAX, VALUE_BYTES_MAX, WAITING_FOR
 from ..._operations import Operation, path, start_children
-from ..._retry import Request, encode_json
+from ..._retry import TRANSIENT, Request, encode_json
 from ...client import Client
 from ...errors import LeaseLostError, MortarMQError, Reject, StaleLeaseError
 from ...message import Outgoing, encode_batch
@@ -361,6 +361,9 @@ class SavedValues(Values):
             return False
         except MortarMQError as error:
             self._execution.log.warning("cannot save its output: %s", error.args[0])
+            # The next save repeats the output, so only the refusal of the last one is final.
+            if self._is_closed and not isinstance(error, TRANSIENT):
+                self._execution.output_error = error
             return False
         return True
 
