@@ -214,8 +214,11 @@ impl Call {
             Self::Settle { items, .. } => {
                 items.iter().map(|item| size_of_val(item) + item.1.text().len() + item.1.saved_bytes()).sum()
             }
-            Self::Transaction { acks, run, .. } => size_of_val(&acks[..]) + run.commands.len(),
+            Self::Transaction { acks, run, result, .. } => {
+                size_of_val(&acks[..]) + run.commands.len() + result.as_ref().map_or(0, String::len)
+            }
             Self::Receive(receive) => size_of_val(&receive.among[..]),
+            Self::Admin(AdminOperation::Signal { detail, .. }) => detail.len(),
             Self::Query(_) | Self::Admin(_) | Self::Sync | Self::SyncTopic(_) => 0,
         };
         variable + size_of::<Self>()

@@ -27,6 +27,7 @@ pub use admin::declarations::{
     DeclareTask, Declared, DeclarerRights, HEARTBEAT_INTERVAL_MS, HeartbeatReply, NewDeclaration, ServedTask,
     WorkerHeartbeat,
 };
+pub use admin::events::{EventId, JobEvent, JobEvents, JobSignals, SignalsClosed, StoredSignal};
 pub use admin::jobs::{
     JobAddress, JobChange, JobFilter, JobPositions, JobResponse, JobSummary, OpenCancel, SavedTotals, SavedValues,
 };

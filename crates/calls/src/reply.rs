@@ -163,6 +163,8 @@ responses! {
         TaskFindings(crate::TaskFindings),
         WaitingParents(Vec<crate::WaitingParent>),
         OpenCancels(Vec<crate::OpenCancel>),
+        Signals(crate::JobSignals),
+        Events(crate::JobEvents),
     }
     other {
         /// The operation has no result to describe.

@@ -281,7 +281,7 @@ impl GroupPartition {
         }
         let Some(fact) = facts.fact(seq) else { return Err(LeaseStop::FactsMissing { seq }) };
         let entry = self.next_entry(fact);
-        if fact.has_expired(call.request.now.cluster) {
+        if entry.is_expired(call.request.now.cluster) {
             self.advance_to(seq.next());
             self.expire(seq, &entry, handed);
             return Ok(None);
@@ -291,7 +291,10 @@ impl GroupPartition {
     }
 
     /// The entry that the message at the position gets when it is offered.
-    pub(crate) fn next_entry(&self, fact: MessageMeta) -> Entry {
+    pub(crate) fn next_entry(&self, mut fact: MessageMeta) -> Entry {
+        if self.has_begun_in_backlog(self.position) {
+            fact.expires_at_ms = Entry::BEGUN;
+        }
         if self.position < self.replay_end { Entry::replayed(fact) } else { Entry::new(fact, TopicTime::ZERO) }
     }
 

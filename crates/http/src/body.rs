@@ -118,10 +118,9 @@ impl BodyLimit {
                 (BATCH_BYTES, BATCH_BYTES)
             }
             "/v1/topics/{topic}/produce" | "/v1/topics" | "/v1/topics/{topic}" => (MESSAGE_BYTES, MESSAGE_BYTES),
-            "/v1/topics/{topic}/sqs" | "/v1/topics/{topic}/schedules/{name}" | "/v1/topics/{topic}/ack" => {
-                (MESSAGE_BYTES, MESSAGE_BYTES)
-            }
-            "/v1/work" | "/v1/declarations" => (4 * MESSAGE_BYTES, 4 * MESSAGE_BYTES),
+            "/v1/topics/{topic}/sqs" | "/v1/topics/{topic}/schedules/{name}" => (MESSAGE_BYTES, MESSAGE_BYTES),
+            _ if route.ends_with("/signals/{name}") => (MESSAGE_BYTES, MESSAGE_BYTES),
+            "/v1/topics/{topic}/ack" | "/v1/work" | "/v1/declarations" => (4 * MESSAGE_BYTES, 4 * MESSAGE_BYTES),
             "/v1/exchanges/{name}/produce" => (MESSAGE_BYTES, MESSAGE_BYTES),
             // The largest payload must fit in Base64.
             "/v1/exchanges/{name}/route" => (2 * MESSAGE_BYTES, 2 * MESSAGE_BYTES),

@@ -65,7 +65,7 @@ pub use base::fence::{ForeignPeer, NodeDisk, PeerFindings};
 pub use calls::CallCounts;
 pub use cluster::peers::{PeerState, PeerView};
 pub use cluster::shards::REPLICAS_PER_NODE_MAX;
-pub use history::{SavedRead, StatusRead};
+pub use history::{HistoryRead, StatusRead};
 pub use host::{Host, HostOutput};
 pub use mortarmq_calls::refusal::{blame_shard, failure, settle_code};
 pub use mortarmq_calls::{

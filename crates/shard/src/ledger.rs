@@ -6,7 +6,7 @@
 //! |---|---|---|
 //! | version | 1 | [`LEDGER_VERSION`]; an unknown version is rejected (P11) |
 //! | kind | 1 | 1 leased, 2 extended, 3 lease ended, 4 acked, 5 dead, 6 dropped, 7 redriven, 8 replayed, 12 rescheduled, 13 postponed, |
-//! | | | 14 dead by TTL, 15 dead by overflow, 16 saved |
+//! | | | 14 dead by TTL, 15 dead by overflow, 16 saved, 17 signaled |
 //! | cause | 1 | leased, lease ended: its cause; dead: the last attempt's, 0 if rejected; dropped: reason number; else 0 |
 //! | group | 8 | the group's id |
 //! | first_seq, count | 8, 4 | the range of messages; up to 2³² − 1 in one dropped or replayed event |
@@ -19,14 +19,18 @@
 //! | detail | n | UTF-8. Nack: the error text. Dead message: its [`DeathDetail`]. |
 //! | | | Redriven message: the dead letter it came from. Redriven dead letter: the message it became. |
 //! | | | Rescheduled or postponed message: its delay. Acked message: its [`JobResult`], if it has one. |
-//! | | | Superseded message: `by sequence N`. Save: its [`SaveEvent`]. |
+//! | | | Superseded message: `by sequence N`. Save: its [`SaveEvent`]. Signal: its [`Signal`]. |
 
 mod death_detail;
+mod output;
 mod saved_value;
+mod signal;
 mod started_children;
 
 pub use death_detail::DeathDetail;
-pub use saved_value::{SaveError, SaveEvent, SavedValue, VALUE_BYTES_MAX};
+pub use output::{OutputContent, OutputPart};
+pub use saved_value::{PROGRESS, SaveError, SaveEvent, SavedValue, VALUE_BYTES_MAX};
+pub use signal::{Signal, UNUSED_SIGNALS_MAX};
 pub use started_children::StartedChildren;
 
 use crate::rule::Rule;
@@ -39,6 +43,9 @@ pub const LEDGER_VERSION: u8 = 1;
 /// Precedes the sequence of the later message in the detail of a superseded one.
 pub const SUCCESSOR_PREFIX: &str = "by sequence ";
 
+/// The detail of a reschedule that makes its message due at once.
+pub const DUE_NOW: &str = "due in 0 ms";
+
 /// The longest error text of a settle, in bytes. Before apply version 5, it is also the longest result.
 pub const TEXT_BYTES_MAX: usize = 4096;
 
@@ -46,7 +53,7 @@ pub const TEXT_BYTES_MAX: usize = 4096;
 /// A value is never cut.
 pub(crate) fn detail_bytes_max(kind: LedgerKind, apply_version: u32) -> usize {
     match kind {
-        LedgerKind::Acked | LedgerKind::Saved => usize::MAX,
+        LedgerKind::Acked | LedgerKind::Saved | LedgerKind::Signaled => usize::MAX,
         _ if Rule::LongLedgerDetails.is_in_force(apply_version) => TEXT_BYTES_MAX + 512,
         _ => 1024,
     }
@@ -112,6 +119,8 @@ pub enum LedgerKind {
     Postponed,
     /// The job's saved values changed. A consumer's save also restarted the lease.
     Saved,
+    /// The job got a signal.
+    Signaled,
 }
 
 impl LedgerKind {
@@ -190,6 +199,7 @@ impl LedgerEvent {
             LedgerKind::Dead(Death::Expired) => (14, 0),
             LedgerKind::Dead(Death::Overflow) => (15, 0),
             LedgerKind::Saved => (SAVED, 0),
+            LedgerKind::Signaled => (SIGNALED, 0),
         };
         out.put_slice(&[LEDGER_VERSION, kind, cause]);
         out.put_u64(self.group.get());
@@ -240,6 +250,7 @@ impl LedgerEvent {
             14 => LedgerKind::Dead(Death::Expired),
             15 => LedgerKind::Dead(Death::Overflow),
             SAVED => LedgerKind::Saved,
+            SIGNALED => LedgerKind::Signaled,
             found => return Err(LedgerError::Field { field: "kind", found }),
         };
         Ok(Self {
@@ -259,10 +270,10 @@ impl LedgerEvent {
         })
     }
 
-    /// Reads an event if it is a save, and costs little if it is not.
+    /// Reads an event if it is a save or a signal, and costs little if it is not.
     #[must_use]
-    pub fn decode_save(bytes: &Bytes) -> Option<Self> {
-        bytes.starts_with(&[LEDGER_VERSION, SAVED]).then(|| Self::decode(bytes.clone()).ok())?
+    pub fn decode_save_or_signal(bytes: &Bytes) -> Option<Self> {
+        matches!(bytes[..], [LEDGER_VERSION, SAVED | SIGNALED, ..]).then(|| Self::decode(bytes.clone()).ok())?
     }
 
     /// The event for a single message of the run; `None` if `seq` is outside the run.
@@ -313,8 +324,9 @@ pub fn longest_start(text: &str, bytes: usize) -> &str {
     &text[..text.floor_char_boundary(bytes)]
 }
 
-/// The number of [`LedgerKind::Saved`].
+/// The numbers of [`LedgerKind::Saved`] and [`LedgerKind::Signaled`].
 const SAVED: u8 = 16;
+const SIGNALED: u8 = 17;
 const FIXED_BYTES: usize = 3 + 8 + 8 + 4 + 8 + 4 + 8 + 8 + 8 + 8 + 8 + 8;
 
 #[cfg(test)]
@@ -404,7 +416,7 @@ mod tests {
         let redriven = LedgerEvent { kind: LedgerKind::Redriven, previous: DeliveryId::new(9), ..event(3, 0) };
         assert_eq!((redriven.encode()[1], LedgerEvent::decode(redriven.encode())), (7, Ok(redriven)));
         let mut bytes = event(3, 0).encode().to_vec();
-        for (kind, reason) in [(6, 10), (9, 0), (17, 0)] {
+        for (kind, reason) in [(6, 10), (9, 0), (18, 0)] {
             bytes[1..3].copy_from_slice(&[kind, reason]);
             assert!(LedgerEvent::decode(bytes.clone().into()).is_err(), "kind {kind}, reason {reason}");
         }

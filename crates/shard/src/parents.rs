@@ -1,4 +1,4 @@
-//! The unsettled jobs of a topic that have started children or wait for other jobs.
+//! The unsettled jobs of a topic that have started children, or wait for other jobs or for a signal.
 //!
 //! A parent keeps the history of those jobs, and so their results, from retention. The leader wakes a waiting parent with the command
 //! `Wake`. The order and the step of each child are only in the parent's [history](crate::ledger::StartedChildren), which outlasts its end.
@@ -47,6 +47,15 @@ pub struct CancelTerms {
     pub caller: String,
 }
 
+/// The two sides of the race between a signal and the wait for it. Each names a delivery, so it says nothing about a later one.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum SignalRace {
+    /// The delivery has postponed its job until a signal.
+    Awaited(DeliveryId),
+    /// A signal has arrived during the delivery, perhaps after its worker has looked for one.
+    Arrived(DeliveryId),
+}
+
 /// The parents of one topic. The maps are persistent, so a snapshot shares them.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Parents {
@@ -59,6 +68,7 @@ pub struct Parents {
     pub(crate) cancels: OrdMap<Parent, CancelTerms>,
     /// The unsettled children in this topic that have superseded a job. Their parents' cancels leave them, or that job's work were lost.
     pub(crate) stand_ins: OrdMap<Parent, ()>,
+    pub(crate) signals: OrdMap<Parent, SignalRace>,
     kept: OrdMap<(TopicIncarnation, Partition, Seq), u32>,
     run_count: usize,
 }
@@ -99,11 +109,11 @@ impl JobRun {
 }
 
 impl Parents {
-    /// Whether the topic has no parent and no stand-in.
+    /// Whether no table has a row.
     #[must_use]
     pub fn is_empty(&self) -> bool {
-        let Self { last_starts, waiting, steps, cancels, stand_ins, .. } = self;
-        steps.is_empty() && last_starts.is_empty() && waiting.is_empty() && cancels.is_empty() && stand_ins.is_empty()
+        let Self { last_starts, waiting, steps, cancels, stand_ins, signals, .. } = self;
+        steps.len() + last_starts.len() + waiting.len() + cancels.len() + stand_ins.len() + signals.len() == 0
     }
 
     /// The cancels that no node has finished.
@@ -160,6 +170,7 @@ impl Parents {
         remove_range(&mut self.last_starts, parents.clone());
         remove_range(&mut self.waiting, parents.clone());
         remove_range(&mut self.stand_ins, parents.clone());
+        remove_range(&mut self.signals, parents.clone());
 
         let steps = self.steps.range((parents.start, String::new())..(parents.end, String::new()));
         self.remove_steps(steps.map(|(key, _)| key.clone()).collect())
@@ -174,7 +185,7 @@ impl Parents {
         assert!(rebuilt.kept == self.kept && rebuilt.run_count == self.run_count, "parents, invariant 2");
 
         let parents = self.last_starts.keys().chain(self.waiting.keys()).chain(self.steps.keys().map(|key| &key.0));
-        for parent in parents.chain(self.cancels.keys()).chain(self.stand_ins.keys()) {
+        for parent in parents.chain(self.cancels.keys()).chain(self.stand_ins.keys()).chain(self.signals.keys()) {
             assert!(belongs(*parent), "parents, invariant 1: {parent:?}");
         }
     }

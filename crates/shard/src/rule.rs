@@ -270,6 +270,8 @@ rules! {
 
     /// Before, a job's children were plain publishes, and only the node that had accepted a wait knew of it.
     ParentsKnowChildren, since 6;
+    /// Before, a job could neither get signals nor emit output, and no leader read either.
+    SignalsAndOutput, since 6;
 
     // Version 6: safe defaults.
 

@@ -190,6 +190,7 @@ pub const RARE_STATES: &[&str] = &[
     "saved value read",
     "start of children repeated",
     "parent woken",
+    "signal awaited",
     "job postponed",
     "start from a checkpoint",
     "recovery interrupted",

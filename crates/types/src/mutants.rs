@@ -396,6 +396,8 @@ pub enum Mutant {
     WakeIgnoresSiblings,
     /// A wait is not recorded, so nothing wakes its parent.
     WaitForgotten,
+    /// A signal that arrives between a worker's read and its postponement wakes nothing.
+    SignalMissed,
 }
 
 impl Mutant {

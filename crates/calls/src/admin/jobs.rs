@@ -107,9 +107,9 @@ pub struct SavedValues {
     /// The commit index of the replay that they follow, if any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub replay: Option<u64>,
-    /// Whether `max_bytes` has left out older values.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub is_partial: bool,
+    /// If `max_bytes` has left out older values, the `before` that reads them.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub before: Option<u64>,
     /// `None` from a leader of 0.5.0.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub totals: Option<SavedTotals>,
@@ -127,6 +127,8 @@ pub struct SavedTotals {
     pub names: u64,
     /// The bytes of their names and JSON texts.
     pub bytes: u64,
+    /// The bytes of the output of all its attempts.
+    pub output_bytes: u64,
 }
 
 /// The part of a job's status that needs no disk read.

@@ -3,6 +3,7 @@
 pub(crate) mod backups;
 pub(crate) mod catalog;
 pub(crate) mod declarations;
+pub(crate) mod events;
 pub(crate) mod jobs;
 pub(crate) mod moves;
 pub(crate) mod nodes;

@@ -62,6 +62,12 @@ table! {
         audit: change.audit(),
     }
 
+    /// Stores an encoded [`Signal`](mortarmq_shard::ledger::Signal). Like a publish, it is not audited. Needs apply version 6.
+    Signal { job: JobAddress, detail: String } -> () {
+        target: Target::Topic(&job.topic),
+        audit: None,
+    }
+
     /// Notes that the cancel of a job has reached its descendants. Needs apply version 6.
     CloseCancel(job: JobAddress) -> () {
         target: Target::Topic(&job.topic),

@@ -150,7 +150,20 @@ table! {
         name: Option<String>,
         /// Limits the response to the newest values that fit. A leader of 0.5.0 ignores it.
         max_bytes: Option<u64> = "Option::is_none",
+        /// Continues a read that `max_bytes` has cut short.
+        before: Option<u64> = "Option::is_none",
     } -> SavedValues {
+        target: Target::Topic(&job.topic), audience: Audience::AnyGrant
+    }
+
+    /// A job's signal of one name, or else its unused and latest signals without their values. Needs apply version 6.
+    Signals { job: JobAddress, name: Option<String> } -> crate::JobSignals {
+        target: Target::Topic(&job.topic), audience: Audience::Readers
+    }
+
+    /// A page of a job's events. With `waits`, the response comes once there is one, unless it is stale. The service checks the
+    /// grant. Needs apply version 6.
+    Events { job: JobAddress, after: Option<crate::EventId>, waits: bool } -> crate::JobEvents {
         target: Target::Topic(&job.topic), audience: Audience::AnyGrant
     }
 

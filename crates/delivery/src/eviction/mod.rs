@@ -84,7 +84,7 @@ impl GroupPartition {
         match index.fact(seq) {
             None => Front::Unknown(seq),
             Some(_) if self.delayed_until(seq, index.due_of(seq), now).is_some() => Front::Obstructed,
-            Some(fact) if self.must_pass(fact, reach, rules) => Front::Obstructed,
+            Some(fact) if self.has_begun_in_backlog(seq) || self.must_pass(fact, reach, rules) => Front::Obstructed,
             Some(fact) => Front::Ready { seq, expires_at_ms: fact.expires_at_ms },
         }
     }

@@ -38,7 +38,8 @@ pub enum Phase {
         /// Whether the message has no entry, and must stay outside its key's order when it gets one (P8).
         joins_late: bool,
     },
-    /// The message is due, or waits like a retry because it was postponed at the limit on deferrals.
+    /// The message is due, or waits like a retry because it was postponed at the limit on deferrals. A message that has begun in the
+    /// backlog may never have been deferred.
     Ended {
         /// When the message is due, in cluster time.
         at: TopicTime,
@@ -50,6 +51,8 @@ pub(crate) struct Deferral {
     pub(crate) phase: Phase,
     /// Whether the message has been a deferred entry. It is then never packed, and does not count toward `max_passed_over`.
     pub(crate) is_exempt: bool,
+    /// Whether the message has [begun](super::begun) in the backlog, so that its entry must say so once it gets one.
+    pub(crate) has_begun: bool,
 }
 
 impl Jobs {
@@ -169,7 +172,7 @@ impl GroupPartition {
             if delay.is_always_retained {
                 let jobs = self.jobs_mut();
                 jobs.remove(seq);
-                jobs.insert(seq, Deferral { phase: Phase::Ended { at: due }, is_exempt: false });
+                jobs.insert(seq, Deferral { phase: Phase::Ended { at: due }, is_exempt: false, has_begun: false });
             }
         }
     }
@@ -250,12 +253,13 @@ impl GroupPartition {
         self.deferral(seq).is_none_or(|deferral| matches!(deferral.phase, Phase::Pending { joins_late: true, .. }))
     }
 
-    pub(super) fn set_deferral(&mut self, seq: Seq, deferral: Deferral) {
-        self.count_in_backlog(seq, matches!(deferral.phase, Phase::Ended { .. }));
+    pub(super) fn set_deferral(&mut self, seq: Seq, phase: Phase, is_exempt: bool) {
+        self.count_in_backlog(seq, matches!(phase, Phase::Ended { .. }));
+        let has_begun = self.has_begun_in_backlog(seq);
 
         let jobs = self.jobs_mut();
         jobs.remove(seq);
-        jobs.insert(seq, deferral);
+        jobs.insert(seq, Deferral { phase, is_exempt, has_begun });
     }
 
     /// Defers an entry that is not leased. Its place in its key's queue does not change.
@@ -264,7 +268,7 @@ impl GroupPartition {
             self.unindex(seq);
             self.entries.set_state(seq, State::Deferred { later_key: KeyHash::NONE });
         }
-        self.set_deferral(seq, Deferral { phase: Phase::Pending { due, joins_late: false }, is_exempt: true });
+        self.set_deferral(seq, Phase::Pending { due, joins_late: false }, true);
     }
 
     /// Defers a new entry, which joins its key's queue only when it is due.
@@ -277,7 +281,7 @@ impl GroupPartition {
 
     pub(super) fn end_deferral(&mut self, DuePosition { due, seq }: DuePosition, rules: &GroupRules, now: Now) {
         let is_exempt = self.entries.contains(seq);
-        self.set_deferral(seq, Deferral { phase: Phase::Ended { at: now.cluster }, is_exempt });
+        self.set_deferral(seq, Phase::Ended { at: now.cluster }, is_exempt);
 
         let Some(entry) = self.entries.get(seq) else { return };
         let State::Deferred { later_key } = entry.state else {

@@ -109,6 +109,7 @@ impl GroupPartition {
         let attempts = entry.map_or(0, |entry| entry.attempt.get() - u32::from(entry.lease().is_none()));
         let expires_at_ms = match entry {
             Some(entry) => entry.expiry_ms(),
+            None if self.has_begun_in_backlog(seq) => 0,
             None => index.scheduled_fact(seq).or_else(|| index.fact(seq)).map_or(0, |fact| fact.expires_at_ms),
         };
         let expires_at = (expires_at_ms != 0).then_some(TopicTime::new(expires_at_ms));
@@ -245,7 +246,20 @@ impl GroupPartition {
             return Err(Refused::Full);
         }
 
-        let due = now.delay.after_ms(delay.ms);
+        self.defer_until(DuePosition { due: now.delay.after_ms(delay.ms), seq }, is_delayed, rules, index, now);
+        Ok(())
+    }
+
+    /// Gives a message that is not leased a due time of its own. `is_delayed` says whether it is [delayed](JobState::Delayed) so far.
+    fn defer_until(
+        &mut self,
+        at: DuePosition,
+        is_delayed: bool,
+        rules: &GroupRules,
+        index: &dyn MessageIndex,
+        now: Now,
+    ) {
+        let DuePosition { due, seq } = at;
         if self.withdraw(seq, index) {
             let fact = index.scheduled_fact(seq).expect("a skipped message is scheduled");
             self.entries.insert(seq, Entry::new(fact, TopicTime::ZERO));
@@ -255,13 +269,12 @@ impl GroupPartition {
             self.defer(seq, due);
         } else {
             let joins_late = is_delayed && self.joins_late(seq);
-            self.set_deferral(seq, Deferral { phase: Phase::Pending { due, joins_late }, is_exempt: false });
+            self.set_deferral(seq, Phase::Pending { due, joins_late }, false);
         }
 
-        if delay.ms == 0 {
-            self.end_deferral(DuePosition { due, seq }, &GroupRules { queue_end: None, ..*rules }, now);
+        if due <= now.delay {
+            self.end_deferral(at, &GroupRules { queue_end: None, ..*rules }, now);
         }
-        Ok(())
     }
 
     /// Whether a change with this id was applied recently.

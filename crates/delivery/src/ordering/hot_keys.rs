@@ -121,7 +121,7 @@ impl GroupPartition {
             Some(first) => first < seq,
             None => self.has_entries(key, most) && self.key_queues.last(key) < Some(seq),
         };
-        if is_behind {
+        if is_behind && !entry.has_begun() {
             self.pack(seq, &entry);
             return;
         }
@@ -140,7 +140,7 @@ impl GroupPartition {
         let is_exempt = self.deferral(seq).is_some_and(|deferral| deferral.is_exempt);
         let untouched = fair.key(key).untouched;
         let is_behind = || untouched > 0 && self.packed.first_of(key).is_some_and(|first| first < seq);
-        entry.is_untouched()
+        entry.may_be_packed()
             && !is_exempt
             && self.packed.len() < PACKED_MAX
             && (untouched >= key_entries_max(rules) || is_behind())
@@ -210,7 +210,7 @@ impl GroupPartition {
         }
 
         let entry = self.entry(last);
-        if self.packed.len() >= PACKED_MAX || !entry.is_untouched() || self.ready.contains(&(entry.fell_due(), last)) {
+        if self.packed.len() >= PACKED_MAX || !entry.may_be_packed() || self.ready.contains(&(entry.fell_due(), last)) {
             return;
         }
         self.entries.remove(last);
@@ -219,7 +219,7 @@ impl GroupPartition {
     }
 
     pub(crate) fn pack(&mut self, seq: Seq, entry: &Entry) {
-        assert!(entry.is_untouched(), "invariant 17: message {seq} is packed as {entry:?}");
+        assert!(entry.may_be_packed(), "invariant 17: message {seq} is packed as {entry:?}");
         let Entry { key_hash, size_bytes, expires_at_ms, cause, .. } = *entry;
         let due = entry.fell_due();
         let fact = MessageMeta { key_hash, size_bytes, expires_at_ms };
@@ -282,6 +282,11 @@ impl Entry {
     /// Whether the message is waiting and has no delivery history.
     pub(crate) fn is_untouched(&self) -> bool {
         self.is_waiting() && self.previous == DeliveryId::ZERO && matches!(self.cause, Cause::First | Cause::Replayed)
+    }
+
+    /// A packed message has no space to say that it has begun.
+    fn may_be_packed(&self) -> bool {
+        self.is_untouched() && !self.has_begun()
     }
 }
 

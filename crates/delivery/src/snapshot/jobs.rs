@@ -4,7 +4,7 @@
 //! |---|---|---|---|
 //! | deferral count | 8 | number of deferrals, which follow by ascending sequence | truncated deferrals |
 //! | seq | 8 | an unsettled message | a timer for a settled message (P6) |
-//! | phase | 1 | 0 pending, 1 pending and joins its key late, 2 ended; plus 128 if exempt | reordering in a key (P8) |
+//! | phase | 1 | 0 pending, 1 pending and joins its key late, 2 ended; plus 128 if exempt; from apply version 6 on, plus 64 if it has begun in the backlog | reordering in a key (P8) |
 //! | time | 8 | pending: the due time, in delay time; ended: cluster time | early delivery or retention (P4) |
 //! | withdrawn count | 8 | number of withdrawn messages | truncated messages |
 //! | withdrawn | n × 16 | due time and sequence in the partition's schedule, ascending | delivering a canceled message (P6) |
@@ -26,7 +26,7 @@ pub(super) fn put(out: &mut BytesMut, jobs: &Jobs) {
             Phase::Ended { at } => (2, at),
         };
         out.put_u64(seq.get());
-        out.put_u8(phase | if deferral.is_exempt { FLAG_EXEMPT } else { 0 });
+        out.put_u8(phase | (u8::from(deferral.is_exempt) * FLAG_EXEMPT) | (u8::from(deferral.has_begun) * FLAG_BEGUN));
         out.put_u64(time.get());
     }
 
@@ -75,16 +75,17 @@ fn take_deferral(fields: &mut Bytes) -> Result<Deferral, SnapshotError> {
     let flags = fields.try_get_u8()?;
     let time = TopicTime::new(fields.try_get_u64()?);
 
-    let phase = match flags & !FLAG_EXEMPT {
+    let phase = match flags & !(FLAG_EXEMPT | FLAG_BEGUN) {
         0 => Phase::Pending { due: time, joins_late: false },
         1 => Phase::Pending { due: time, joins_late: true },
         2 => Phase::Ended { at: time },
         _ => return Err(SnapshotError::Field { field: "phase", found: u64::from(flags) }),
     };
-    Ok(Deferral { phase, is_exempt: flags & FLAG_EXEMPT != 0 })
+    Ok(Deferral { phase, is_exempt: flags & FLAG_EXEMPT != 0, has_begun: flags & FLAG_BEGUN != 0 })
 }
 
 const FLAG_EXEMPT: u8 = 0x80;
+const FLAG_BEGUN: u8 = 0x40;
 
 #[cfg(test)]
 mod tests {
@@ -93,7 +94,10 @@ mod tests {
     #[test]
     fn deferral_that_is_both_changed_and_unchanged_is_refused() {
         let (mut jobs, mut out) = (Jobs::default(), BytesMut::new());
-        jobs.insert(Seq::new(7), Deferral { phase: Phase::Ended { at: TopicTime::new(1) }, is_exempt: false });
+        jobs.insert(
+            Seq::new(7),
+            Deferral { phase: Phase::Ended { at: TopicTime::new(1) }, is_exempt: false, has_begun: false },
+        );
         put(&mut out, &jobs);
 
         let start = DuePosition { due: TopicTime::ZERO, seq: Seq::ZERO };

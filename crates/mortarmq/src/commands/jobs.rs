@@ -1,8 +1,10 @@
-//! `jobs`: status, result, list, cancel, reschedule, run and retry.
+//! `jobs`: status, result, list, cancel, reschedule, run, retry, signal and events.
 
 mod awaited;
 mod details;
+mod events;
 mod list;
+mod signal;
 mod target;
 
 use std::io::Write as _;
@@ -21,7 +23,7 @@ use crate::errors::Failure;
 use crate::output::{Cell, RowArgs, Rows, json_for_terminal, note, note_wait, one_line, utc, warn};
 use crate::values::period;
 
-/// Inspect, list, cancel, reschedule or retry jobs
+/// Inspect, list, follow, signal, cancel, reschedule or retry jobs
 ///
 /// A job is pending, delayed, retrying or running, and ends done, dead, canceled or dropped. Name it by its id, or by its topic,
 /// partition and sequence. Columns: group, state, due, attempts, reason (why it waits, or why it was dropped or is dead), last_error,
@@ -98,6 +100,8 @@ pub(crate) enum Command {
         #[command(flatten)]
         args: Args,
     },
+    Signal(signal::Args),
+    Events(events::Args),
 }
 
 /// The fields of a job that only its status has.
@@ -115,6 +119,8 @@ pub(crate) fn run(command: &Command) -> Result<(), Failure> {
         Command::Status(args) => print_status(&Target::new(args)?, args.rows),
         Command::Result { timeout, args } => print_result(&Target::new(args)?, *timeout),
         Command::List(args) => list::run(args),
+        Command::Signal(args) => signal::run(args),
+        Command::Events(args) => events::run(args),
         Command::Cancel { running, children, no_children, args } => {
             let children = (*children || *no_children).then_some(*children);
             change(args, Change { verb: "cancel", body: json!({"running": running, "children": children}) })
@@ -192,10 +198,7 @@ fn print_result(target: &Target<'_>, timeout: Option<Duration>) -> Result<(), Fa
         (_, Outcome { result_error: Some(error), .. }) => {
             format!("the job has run, but its result was not stored: {error}")
         }
-        (_, Outcome { result: Some(json), .. }) => {
-            let line = json_for_terminal(json.get().to_owned());
-            return writeln!(std::io::stdout(), "{line}").map_err(Failure::from_stdout);
-        }
+        (_, Outcome { result: Some(json), .. }) => return print_json(&json),
         (JobState::Done, _) => "reading a result needs the produce or consume grant on the topic".to_owned(),
         (JobState::Ended, _) => "the job has ended, and may have failed: retention removed its outcome".to_owned(),
         (state, _) => match job.last_error.or(job.cause).filter(|why| why != state.as_ref()) {
@@ -204,6 +207,12 @@ fn print_result(target: &Target<'_>, timeout: Option<Duration>) -> Result<(), Fa
         },
     };
     Err(Failure::refused(cause, "see more: mortarmq jobs status, with the same arguments"))
+}
+
+/// Prints a value on one line. JSON has line breaks only between its tokens, so removing them changes no value.
+fn print_json(value: &RawValue) -> Result<(), Failure> {
+    let line = json_for_terminal(value.get().replace(['\n', '\r'], ""));
+    writeln!(std::io::stdout(), "{line}").map_err(Failure::from_stdout)
 }
 
 fn print_one(

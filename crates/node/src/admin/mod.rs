@@ -39,6 +39,8 @@ pub(crate) struct Admin {
     jobs: BTreeMap<u64, jobs::PendingJob>,
     dead_jobs: jobs::DeadJobs,
     histories: Histories,
+    /// Queries for a job's saved values, signals or events, by read ticket.
+    history_reads: BTreeMap<u64, jobs::PendingHistory>,
     /// Lists of jobs that wait for index entries, by read ticket.
     lists: BTreeMap<u64, jobs::PendingList>,
     /// Seeks by time that wait for a disk read: the query and the group, by read ticket.

@@ -46,7 +46,7 @@ impl Admin {
             ReadResult::Records(_)
             | ReadResult::Index(_)
             | ReadResult::Trace { .. }
-            | ReadResult::Saved(_)
+            | ReadResult::History(_)
             | ReadResult::Keys(_)
             | ReadResult::File(_)
             | ReadResult::Piece(_)

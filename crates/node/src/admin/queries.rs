@@ -11,7 +11,6 @@ use mortarmq_types::{NodeId, Partition, Position, Seq, TopicIncarnation, mutant}
 use mortarmq_wire::{ErrorCode, RecordBody};
 
 use crate::admin::Admin;
-use crate::admin::jobs::saved_response;
 use crate::admin::traces::trace_response;
 use crate::api::output::{ReadJob, ReadResult};
 use crate::api::views::shards;
@@ -53,7 +52,6 @@ pub(crate) enum ResponseKind {
     Messages,
     DeadLetters,
     Trace(Seq),
-    Saved(Seq),
 }
 
 impl Admin {
@@ -65,6 +63,10 @@ impl Admin {
         if let Some(pending) = self.jobs.remove(&ticket) {
             return self.handle_job_read(engine, consumers, pending, result);
         }
+        if let Some(pending) = self.history_reads.remove(&ticket) {
+            self.handle_history_read(&mut engine.base, pending, result);
+            return self.serve_woken(engine, consumers);
+        }
         let Some(reading) = self.reading.remove(&ticket) else { return };
         let response = match result {
             ReadResult::Records(records) => {
@@ -73,9 +75,9 @@ impl Admin {
                 Ok(messages_response(&engine.base, &reading, messages))
             }
             ReadResult::Trace { record, ledger } => trace_response(engine, consumers, &reading, record, ledger),
-            ReadResult::Saved(saved) => saved.and_then(|saved| saved_response(engine, &reading, saved)).map(Into::into),
             ReadResult::Failed(text) => Err(Failure::new(ErrorCode::Internal, text)),
             ReadResult::Index(_)
+            | ReadResult::History(_)
             | ReadResult::Since(_)
             | ReadResult::Keys(_)
             | ReadResult::File(_)
@@ -191,9 +193,7 @@ fn messages_response(base: &Base, reading: &PendingRead, mut messages: Vec<Peeke
             staying::explain(state, reading.topic, &mut view.dead_letters);
             QueryResponse::DeadLetters(view)
         }
-        ResponseKind::Messages | ResponseKind::Trace(_) | ResponseKind::Saved(_) => {
-            QueryResponse::Peek(PeekView { topic: name, messages })
-        }
+        ResponseKind::Messages | ResponseKind::Trace(_) => QueryResponse::Peek(PeekView { topic: name, messages }),
     }
 }
 

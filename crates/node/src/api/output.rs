@@ -21,7 +21,7 @@ use crate::api::catch_up::CatchUpWork;
 use crate::api::config::{Peer, node_of};
 use crate::api::copies::CopyWork;
 use crate::api::reply::{QueryReply, Reply};
-use crate::history::{SavedRead, StatusRead};
+use crate::history::{HistoryRead, StatusRead};
 
 /// An action for the driver to execute.
 #[derive(Debug)]
@@ -316,8 +316,8 @@ pub enum ReadJob {
     },
     /// The record of a job, if it is written, and the ledger events that its status needs.
     Status(StatusRead),
-    /// The values that a job has saved, or the one of a name.
-    Saved(SavedRead),
+    /// The saved values, signals or events of a job.
+    History(HistoryRead),
     /// Whether the two messages of each pair have the same key, for as many pairs as one read may take.
     Keys {
         topic: TopicIncarnation,
@@ -388,8 +388,8 @@ pub enum ReadResult {
         /// The payloads of the ledger.
         ledger: Vec<bytes::Bytes>,
     },
-    /// The result of [`ReadJob::Saved`].
-    Saved(Result<mortarmq_calls::SavedValues, mortarmq_calls::Failure>),
+    /// The result of [`ReadJob::History`].
+    History(Box<Result<mortarmq_calls::QueryResponse, mortarmq_calls::Failure>>),
     /// The result of [`ReadJob::Since`].
     Since(Vec<Seq>),
     /// The result of [`ReadJob::Keys`].

@@ -75,7 +75,8 @@ impl PendingCall {
             Call::Admin(AdminOperation::ShardBackup(..)) => true,
             Call::Admin(operation) => {
                 use AdminOperation::{
-                    Backup, BeginBackup, CancelMove, Declare, Heartbeat, Job, Move, Placement, Transfer, TransferShard,
+                    Backup, BeginBackup, CancelMove, Declare, Heartbeat, Job, Move, Placement, Signal, Transfer,
+                    TransferShard,
                 };
                 matches!(
                     operation,
@@ -84,6 +85,7 @@ impl PendingCall {
                         | BeginBackup
                         | Backup(..)
                         | Job(_)
+                        | Signal { .. }
                         | Heartbeat(..)
                         | Declare(_)
                         | Placement(_)
@@ -103,9 +105,10 @@ impl PendingCall {
     /// Whether its caller might not learn the outcome if an attempt were interrupted. A retried receive finds its leases.
     fn is_write(&self) -> bool {
         match self.call {
-            Call::Publish(_) | Call::Settle { .. } | Call::Transaction { .. } | Call::Admin(AdminOperation::Job(_)) => {
-                true
-            }
+            Call::Publish(_)
+            | Call::Settle { .. }
+            | Call::Transaction { .. }
+            | Call::Admin(AdminOperation::Job(_) | AdminOperation::Signal { .. }) => true,
             Call::Admin(_) => !self.is_repeatable(),
             Call::Receive(_) | Call::Query(_) | Call::Sync | Call::SyncTopic(_) => false,
         }
@@ -123,7 +126,11 @@ impl Router {
         let pending = self.origin.bytes.max(self.backlog()) + call.held_bytes();
         let failure = match call {
             // Other calls are small, and refusing a settle would only keep memory in use for longer.
-            Call::Publish(_) | Call::Transaction { .. } if pending as u64 > self.max_pending_bytes => overloaded(),
+            Call::Publish(_) | Call::Transaction { .. } | Call::Admin(AdminOperation::Signal { .. })
+                if pending as u64 > self.max_pending_bytes =>
+            {
+                overloaded()
+            }
             _ => return self.open_call(view, id, unfinished, true),
         };
 

@@ -183,7 +183,7 @@ impl Consumers {
             ReadResult::Failed(reason) => (VecDeque::new(), reason),
             ReadResult::Index(_)
             | ReadResult::Trace { .. }
-            | ReadResult::Saved(_)
+            | ReadResult::History(_)
             | ReadResult::Since(_)
             | ReadResult::Keys(_)
             | ReadResult::File(_)

@@ -254,7 +254,7 @@ impl Redrives {
             }
             ReadResult::Index(_)
             | ReadResult::Trace { .. }
-            | ReadResult::Saved(_)
+            | ReadResult::History(_)
             | ReadResult::Since(_)
             | ReadResult::Keys(_)
             | ReadResult::File(_)

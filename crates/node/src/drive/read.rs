@@ -66,7 +66,7 @@ fn try_read(reader: &SegmentReader, job: &ReadJob) -> Result<ReadResult, ReadErr
             let record = read_record(reader, topic, partition, seq);
             Ok(status.run(reader).map_or_else(failed, |ledger| ReadResult::Trace { record, ledger }))
         }
-        ReadJob::Saved(ref saved) => Ok(saved.run(reader).map_or_else(failed, ReadResult::Saved)),
+        ReadJob::History(ref history) => Ok(history.run(reader).map(Box::new).map_or_else(failed, ReadResult::History)),
     }
 }
 

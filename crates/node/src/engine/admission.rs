@@ -42,13 +42,26 @@ impl Engine {
             return Some(failure);
         }
         let (count, bytes) = request.growth()?;
+        self.refusal_to_grow(count, bytes)
+    }
+
+    /// Admits a signal like a publish. An operation cannot be parked, so a full batch refuses it: peers take no larger entry.
+    pub(crate) fn admit_signal(&mut self, bytes: usize) -> Result<(), Failure> {
+        if self.writes.batch().is_full() {
+            self.writes.back_pressure += 1;
+            return Err(back_pressure(JOURNAL_IS_BUSY));
+        }
+        self.refusal_to_grow(1, bytes as u64).map_or(Ok(()), Err)
+    }
+
+    fn refusal_to_grow(&mut self, count: u64, bytes: u64) -> Option<Failure> {
         if let Some(failure) = self.base.refusal_for_space() {
             return Some(failure);
         }
         let pending = self.writes.proposer().pending_bytes() + bytes;
         if pending > self.base.config.max_pending_bytes {
             self.writes.back_pressure += count;
-            return Some(back_pressure("too many writes are waiting for the journal; nothing was stored: retry"));
+            return Some(back_pressure(JOURNAL_IS_BUSY));
         }
         self.refusal_for_lag(count)
     }
@@ -111,3 +124,5 @@ impl Engine {
 
 /// About the duration of an election.
 const RETRY_AFTER_MS: u32 = 500;
+
+const JOURNAL_IS_BUSY: &str = "too many writes are waiting for the journal; nothing was stored: retry";

@@ -1,29 +1,17 @@
-//! Reads the values that a job has saved since its first delivery or its replay.
+//! Reads the values that a job has saved since its first delivery or its replay, and the signals that it has got.
 
 use std::ops::Range;
 
-use mortarmq_calls::{Failure, SavedTotals, SavedValues};
-use mortarmq_shard::ledger::{LedgerError, LedgerEvent, LedgerKind, SaveEvent};
+use mortarmq_calls::{Failure, JobSignals, SavedTotals, SavedValues};
+use mortarmq_shard::ledger::{LedgerError, LedgerEvent, LedgerKind, OutputContent, SaveEvent};
 use mortarmq_storage::{LedgerCursor, LedgerPlace, SegmentReader};
 use mortarmq_types::{Attempt, Cause, DeliveryId};
 use mortarmq_wire::ErrorCode;
 
 use super::cache::Summary;
+use super::signals::Signals;
 use super::values::{Form, Text, Values};
-use super::{Histories, HistoryError, JobKey};
-
-/// A read of a job's values.
-#[derive(Clone, Debug)]
-pub struct SavedRead {
-    pub(crate) job: JobKey,
-    /// The only value or page to return.
-    pub(crate) name: Option<String>,
-    /// Without a name, the size of the newest values to return.
-    pub(crate) max_bytes: Option<u64>,
-    /// Whether `retention_bytes` can remove the history of a retained message.
-    pub(crate) has_size_limit: bool,
-    pub(crate) histories: Histories,
-}
+use super::{HistoryError, HistoryRead, JobKey};
 
 /// The summary of a job's saves. A save's index counts the job's `Saved` events before it.
 #[derive(Default)]
@@ -41,6 +29,8 @@ pub(super) struct Saves {
 struct Pass {
     start: Start,
     values: Values,
+    signals: Signals,
+    output_bytes: u64,
     next_index: u64,
     /// The delivery of the last save. Ids are compared only for equality, because they need not grow across a move or a restore.
     delivery: Option<DeliveryId>,
@@ -65,16 +55,23 @@ enum Start {
     },
 }
 
-impl SavedRead {
-    pub(crate) fn run(&self, reader: &SegmentReader) -> Result<Result<SavedValues, Failure>, HistoryError> {
+impl HistoryRead {
+    /// The value or page of one name, or else the newest values below `before` that fit into `max_bytes`.
+    pub(super) fn saved(
+        &self,
+        reader: &SegmentReader,
+        name: Option<&str>,
+        max_bytes: Option<u64>,
+        before: Option<u64>,
+    ) -> Result<Result<SavedValues, Failure>, HistoryError> {
         self.histories.saves.read(self.job, |saves| {
             saves.update(reader, self.job)?;
-            match (&self.name, saves.pass.overflow) {
-                (None, None) => self.newest(reader, &saves.pass),
-                (None, Some(_)) => Ok(Err(too_large("too many names"))),
+            match (name, saves.pass.overflow) {
+                (None, None) => self.newest(reader, &saves.pass, max_bytes, before),
+                (None, Some(_)) => Ok(Err(too_large("too many names: read its values by name"))),
                 (Some(name), None) => self.named(reader, &saves.pass, name).map(Ok),
                 (Some(name), totals @ Some(_)) => {
-                    let mut one = Saves { only: Some(name.clone()), ..Saves::default() };
+                    let mut one = Saves { only: Some(name.to_owned()), ..Saves::default() };
                     one.update(reader, self.job)?;
                     Ok(Ok(SavedValues { totals, ..self.named(reader, &one.pass, name)? }))
                 }
@@ -82,19 +79,34 @@ impl SavedRead {
         })
     }
 
-    fn newest(&self, reader: &SegmentReader, pass: &Pass) -> Result<Result<SavedValues, Failure>, HistoryError> {
-        let mut bytes_left = pass.values.bytes().min(self.max_bytes.unwrap_or(u64::MAX));
+    pub(super) fn signals(&self, reader: &SegmentReader, name: Option<&str>) -> Result<JobSignals, HistoryError> {
+        self.histories.saves.read(self.job, |saves| {
+            saves.update(reader, self.job)?;
+            saves.pass.signals.select(name, |place| self.detail_at(reader, place))
+        })
+    }
+
+    fn newest(
+        &self,
+        reader: &SegmentReader,
+        pass: &Pass,
+        max_bytes: Option<u64>,
+        before: Option<u64>,
+    ) -> Result<Result<SavedValues, Failure>, HistoryError> {
+        let mut bytes_left = pass.values.bytes().min(max_bytes.unwrap_or(u64::MAX));
         if bytes_left > RESPONSE_BYTES_MAX {
-            return Ok(Err(too_large(&format!("more than {RESPONSE_BYTES_MAX} bytes"))));
+            let amount = format!("more than {RESPONSE_BYTES_MAX} bytes: read its values in pages, with max_bytes");
+            return Ok(Err(too_large(&amount)));
         }
 
         let mut response = self.without_values(pass);
-        for (name, entry) in pass.values.newest_first() {
-            if entry.bytes > bytes_left {
-                response.is_partial = true;
+        for (name, entry) in pass.values.newest_first(before.unwrap_or(u64::MAX)) {
+            // A later page has at least one value, or its reader would never get past a large one.
+            if entry.bytes > bytes_left && !(before.is_some() && response.values.is_empty()) {
+                response.before = Some(entry.last_save + 1);
                 break;
             }
-            bytes_left -= entry.bytes;
+            bytes_left = bytes_left.saturating_sub(entry.bytes);
             response.values.push((name.to_owned(), self.text(reader, &entry.text)?));
             if let Some(start) = entry.replaced_start() {
                 response.replaced_starts.push(self.text(reader, &start)?);
@@ -133,10 +145,9 @@ impl SavedRead {
             Text::InLedger(place) => place,
         };
 
-        let event = LedgerEvent::decode(reader.read_ledger_entry(self.job.topic, self.job.partition, place)?)?;
-        match SaveEvent::decode(&event.detail) {
+        match SaveEvent::decode(&self.detail_at(reader, place)?) {
             Some(SaveEvent::Value(value) | SaveEvent::Page(value)) => Ok(value.json.to_owned()),
-            Some(SaveEvent::Drop { .. } | SaveEvent::Rewind { .. }) | None => Err(LedgerError::TooShort.into()),
+            Some(_) | None => Err(LedgerError::TooShort.into()),
         }
     }
 }
@@ -170,9 +181,15 @@ impl Saves {
         }
 
         match event.kind {
-            LedgerKind::Leased(Cause::First) => pass.begin(Start::FirstDelivery),
+            LedgerKind::Leased(Cause::First) => {
+                let early = std::mem::take(&mut pass.signals);
+                pass.begin(Start::FirstDelivery);
+                pass.signals = early;
+            }
             LedgerKind::Replayed => pass.begin(Start::Replay { commit_index: event.commit_index.get() }),
             LedgerKind::Leased(_) => pass.delivery = None,
+            LedgerKind::Signaled => pass.signals.add(place, event)?,
+            LedgerKind::Acked | LedgerKind::Dropped(_) => pass.signals.close(),
             LedgerKind::Saved => {
                 let save = SaveEvent::decode(&event.detail).ok_or(LedgerError::TooShort)?;
                 self.add_save(place, event.first_delivery, save);
@@ -185,11 +202,20 @@ impl Saves {
     fn add_save(&mut self, place: LedgerPlace, delivery: DeliveryId, save: SaveEvent<'_>) {
         let index = self.pass.next_index;
         self.pass.next_index += 1;
-        if self.is_hidden(index) {
+        let is_hidden = self.is_hidden(index);
+
+        let pass = &mut self.pass;
+        if let SaveEvent::Use { signal, step, .. } = save {
+            pass.signals.note_use(signal, (!is_hidden).then_some(step));
+        } else if let SaveEvent::Output(part) = save
+            && let OutputContent::Values { json, .. } = part.content
+        {
+            pass.output_bytes += json.len() as u64;
+        }
+        if is_hidden {
             return;
         }
 
-        let pass = &mut self.pass;
         if pass.delivery.replace(delivery) != Some(delivery) {
             pass.values.begin_delivery(index);
         }
@@ -197,6 +223,7 @@ impl Saves {
         let only = self.only.as_deref();
         match save {
             SaveEvent::Rewind { saves, .. } => return self.hide(index.saturating_sub(saves)..index + 1),
+            SaveEvent::Use { .. } | SaveEvent::Output(_) => {}
             _ if pass.overflow.is_some() => {}
             SaveEvent::Value(value) | SaveEvent::Page(value) if only.is_some_and(|name| name != value.name) => {}
             SaveEvent::Drop { prefix, .. } if only.is_some_and(|name| !name.starts_with(prefix)) => {}
@@ -234,26 +261,26 @@ impl Summary for Saves {
     }
 
     fn memory_bytes(&self) -> usize {
-        self.pass.values.memory_bytes() + size_of_val(self.hidden.as_slice())
+        self.pass.values.memory_bytes() + self.pass.signals.memory_bytes() + size_of_val(self.hidden.as_slice())
     }
 }
 
 impl Pass {
-    /// Forgets all values.
+    /// Forgets all values and signals.
     fn begin(&mut self, start: Start) {
         *self = Self { start, next_index: self.next_index, ..Self::default() };
     }
 
     fn totals(&self) -> SavedTotals {
-        SavedTotals { names: self.values.names(), bytes: self.values.bytes() }
+        SavedTotals { names: self.values.names(), bytes: self.values.bytes(), output_bytes: self.output_bytes }
     }
 }
 
 fn too_large(amount: &str) -> Failure {
-    Failure::new(ErrorCode::TooLarge, format!("the job has saved {amount}: read its values by name"))
+    Failure::new(ErrorCode::TooLarge, format!("the job has saved {amount}"))
 }
 
-/// Leaves room above the 16 MiB to which the clients limit a job.
+/// A worker of 0.5.0 reads its 16 MiB at once. Later ones read in pages.
 const RESPONSE_BYTES_MAX: u64 = 20 << 20;
-/// The memory of one job's names. The 100,000 names and 16 MiB that the clients allow take at most 41 MiB, and pages take the rest.
-const JOB_BYTES_MAX: usize = 56 << 20;
+/// The memory of one job's names. The 100,000 names that the clients allow take at most 60 MiB with their texts, and pages take the rest.
+const JOB_BYTES_MAX: usize = 62 << 20;

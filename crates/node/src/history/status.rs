@@ -48,7 +48,7 @@ impl StatusRead {
 
 impl LatestEvents {
     fn add(&mut self, mut event: LedgerEvent, through: CommitIndex) {
-        if event.kind == LedgerKind::Saved {
+        if matches!(event.kind, LedgerKind::Saved | LedgerKind::Signaled) {
             event.detail = String::new();
         }
         self.newest.push_back(event);

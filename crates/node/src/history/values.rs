@@ -27,7 +27,7 @@ pub(super) struct Values {
 pub(super) struct Entry {
     /// The index of the first save of this name since it was last dropped.
     pub(super) first_save: u64,
-    last_save: u64,
+    pub(super) last_save: u64,
     number: u32,
     /// The size of the name and the JSON text.
     pub(super) bytes: u64,
@@ -70,7 +70,7 @@ impl Values {
         let (first_save, earlier_start) = self.remove(name).map_or((index, None), |it| (it.first_save, it.start));
         let is_start = StartedChildren::is_in(json);
         let start = if is_start { Some(place) } else { earlier_start };
-        let is_small = form == Form::Value && json.len() <= IN_MEMORY_BYTES_MAX;
+        let is_small = form == Form::Value && json.len() <= IN_MEMORY_BYTES_MAX && self.bytes < IN_MEMORY_TOTAL_MAX;
         let text = if is_small { Text::InMemory(json.into()) } else { Text::InLedger(place) };
         let bytes = (name.len() + json.len()) as u64;
         let entry = Entry { first_save, last_save: index, number, bytes, text, start, is_start };
@@ -105,9 +105,9 @@ impl Values {
         self.by_name.get(name)
     }
 
-    /// The values without the pages, from the one that was saved last.
-    pub(super) fn newest_first(&self) -> impl Iterator<Item = (&str, &Entry)> {
-        self.by_last_save.values().rev().map(|name| (&**name, &self.by_name[name]))
+    /// The values without the pages, from the one that was saved last before an index.
+    pub(super) fn newest_first(&self, before: u64) -> impl Iterator<Item = (&str, &Entry)> {
+        self.by_last_save.range(..before).rev().map(|(_, name)| (&**name, &self.by_name[name]))
     }
 
     /// The number of values, without the pages.
@@ -161,5 +161,7 @@ impl Entry {
 
 /// A longer text is read from the ledger for each response, which then costs little more than sending it.
 const IN_MEMORY_BYTES_MAX: usize = 1024;
+/// So is any text once a job's values have this size.
+const IN_MEMORY_TOTAL_MAX: u64 = 16 << 20;
 /// The memory of one name besides its texts.
 const ENTRY_BYTES: usize = 256;

@@ -15,7 +15,7 @@ use crate::admin::changes::{
 };
 use crate::admin::declarations;
 use crate::admin::groups::{group_change, pause_change, timed_pause};
-use crate::admin::jobs::{cancels, job_change};
+use crate::admin::jobs::{cancels, job_change, signal};
 use crate::admin::operations::{group_deletion, propose_for_groups, purge, seek};
 use crate::admin::queries::Requester;
 use crate::api::config::Now;
@@ -78,8 +78,7 @@ impl Node {
         use AdminOperation as Op;
 
         let engine = &mut self.engine;
-        let base = &engine.base;
-        let state = base.state();
+        let (base, state) = (&engine.base, engine.base.state());
 
         match operation {
             Op::Purge { topic, group } => propose_for_groups(engine, id, purge(state, &topic, group.as_deref())?),
@@ -102,6 +101,7 @@ impl Node {
                 self.redrives.begin_retry(&mut engine.base, id, job, dead_letter, rewind);
             }
             Op::Job(change) => propose_change(engine, id, job_change(base, change)?)?,
+            Op::Signal { job, detail } => signal(engine, id, &job, detail)?,
             Op::CloseCancel(job) => propose_change(engine, id, cancels::close(state, &job)?)?,
 
             Op::ChangeTopic { topic, settings } => propose_change(engine, id, topic_change(state, &topic, &settings)?)?,

@@ -19,6 +19,7 @@ use crate::cluster::peers::leader_view;
 use crate::cluster::shards;
 use crate::consume::Consumers;
 use crate::engine::Engine;
+use crate::history::Selection;
 use crate::moves::source::family_size;
 use crate::node::Node;
 use crate::read::read_index::PendingQuery;
@@ -193,8 +194,8 @@ impl Node {
             Query::EndedJobs { of, jobs, waits } => {
                 return later(admin.query_ended_jobs(&mut engine.base, requester, of, jobs.clone(), *waits));
             }
-            Query::Saved { job, name, max_bytes } => {
-                return later(admin.begin_saved(engine, requester, job, name.clone(), *max_bytes));
+            Query::Saved { job, .. } | Query::Signals { job, .. } | Query::Events { job, .. } => {
+                return later(admin.read_history(engine, requester, job, Selection::of(query)));
             }
             Query::JobList { first, filter, limit } => {
                 return admin.list_jobs(engine, requester, first, *filter, *limit);

@@ -39,7 +39,7 @@ impl ReadQueues {
     pub(crate) fn send(&self, task: ReadTask) {
         let queue = match task.job {
             ReadJob::Piece { .. } | ReadJob::BackgroundWork(_) => &self.moves,
-            ReadJob::Trace { .. } | ReadJob::Status(_) | ReadJob::Saved(_) => &self.histories,
+            ReadJob::Trace { .. } | ReadJob::Status(_) | ReadJob::History(_) => &self.histories,
             ReadJob::Records { .. }
             | ReadJob::Index { .. }
             | ReadJob::RebuiltIndex { .. }

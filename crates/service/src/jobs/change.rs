@@ -118,16 +118,16 @@ impl Queue {
 
     /// Counts the saves that a retry from a step hides.
     async fn rewind_to(&self, job: &JobAddress, step: &str) -> Result<Rewind, Failure> {
-        let named = queries::Saved { job: job.clone(), name: Some(step.to_owned()), max_bytes: None };
+        let named = super::saved::named(job.clone(), step);
         if let Some(saves) = confirmed(self.run_query(named).await)?.saves_since {
             return Ok(Rewind { step: step.to_owned(), saves });
         }
 
-        let newest = queries::Saved { job: job.clone(), name: None, max_bytes: Some(LISTED_BYTES_MAX) };
+        let newest = queries::Saved { job: job.clone(), name: None, max_bytes: Some(LISTED_BYTES_MAX), before: None };
         let saved = confirmed(self.run_query(newest).await)?;
         let older = saved.values.len().saturating_sub(LISTED_NAMES_MAX);
         let names = Vec::from_iter(saved.values[older..].iter().map(|(name, _)| format!("{name:?}"))).join(", ");
-        let known = match (names.is_empty(), older > 0 || saved.is_partial) {
+        let known = match (names.is_empty(), older > 0 || saved.before.is_some()) {
             (true, _) => "it has no saved values, so retry it without a step".to_owned(),
             (false, true) => format!("its latest saved names are {names}"),
             (false, false) => format!("its saved names are {names}"),
@@ -166,6 +166,6 @@ impl Queue {
 
 /// The names that an error lists, and the size of the values that are read for that.
 const LISTED_NAMES_MAX: usize = 30;
-const LISTED_BYTES_MAX: u64 = 1 << 20;
+const LISTED_BYTES_MAX: u64 = 4 << 20;
 const FORBIDDEN: &str = "changing a job needs the consume grant on this topic, or its ownership, which an admin gives with: \
     mortarmq topics set TOPIC owner=NAME";

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use futures_util::future::join_all;
 use mortarmq_admin_api::{CanceledChildren, JobState, MessageId};
-use mortarmq_calls::{Failure, JobAddress, JobResponse, queries};
+use mortarmq_calls::{Failure, JobAddress, JobResponse, SavedValues, queries};
 use mortarmq_shard::Rule;
 use mortarmq_shard::command::JobAction;
 use mortarmq_shard::ledger::StartedChildren;
@@ -260,7 +260,24 @@ impl Queue {
         if parent.has_never_run {
             return Ok(Vec::new());
         }
-        let saved = confirmed(self.run_query(queries::Saved { job, name: None, max_bytes: None }).await)?;
+
+        let mut children = Vec::new();
+        let mut before = None;
+        loop {
+            let query = queries::Saved { job: job.clone(), name: None, max_bytes: Some(PAGE_BYTES), before };
+            let saved = confirmed(self.run_query(query).await)?;
+            children.splice(..0, self.children_in(parent, &saved).await?);
+
+            before = saved.before;
+            if before.is_none() {
+                break;
+            }
+        }
+        children.sort_by_key(|child| child.claimed_by.is_some());
+        Ok(children)
+    }
+
+    async fn children_in(&self, parent: &JobResponse, saved: &SavedValues) -> Result<Vec<Child>, Failure> {
         let steps = saved.values.iter().filter(|(name, _)| !PUBLIC_NAMES.contains(&&**name)).map(|(_, text)| text);
 
         let mut children = Vec::new();
@@ -280,6 +297,8 @@ impl Queue {
 
 /// The header in which a child of 0.5.0 names its parent.
 const PARENT_HEADER: &str = "mortarmq-parent";
+/// The saved values that a cancel reads at once.
+const PAGE_BYTES: u64 = 4 << 20;
 /// Bounds the memory of one cancel.
 const DESCENDANTS_MAX: usize = 1_000_000;
 /// The cancels and retries from a step that a node runs at once. Further ones wait.

@@ -121,8 +121,7 @@ impl Queue {
             hide_ids(&mut view);
         }
 
-        let message =
-            if selection.includes_messages { self.message_of(caller, &view, dead_letter).await? } else { None };
+        let message = if selection.includes_messages { self.message_of(&view, dead_letter).await? } else { None };
         Ok(Some(ListedJob { view, message }))
     }
 

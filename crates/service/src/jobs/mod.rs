@@ -2,9 +2,11 @@
 //! `change` cancels, reschedules or retries it, `list` pages
 //! through many, `of_tasks` through those of all tasks, and `message` reads their payloads. For steps, `saved` reads a job's values,
 //! `progress` sums them up, `start` stores its children, `children` and `open_cancels` cancel them, and `wake` ends its wait for other jobs.
+//! `signals` sends it values, and `events` follows its output.
 
 mod change;
 mod children;
+mod events;
 mod ids;
 mod list;
 mod message;
@@ -12,6 +14,7 @@ mod of_tasks;
 mod open_cancels;
 mod progress;
 mod saved;
+mod signals;
 mod start;
 mod successors;
 mod wait;
@@ -29,10 +32,11 @@ pub use self::children::TreeCancel;
 pub use self::list::{JobList, JobSelection, ListedJob};
 pub use self::of_tasks::{JobCursor, TaskJobSelection, TaskJobs};
 pub use self::progress::Progress;
+pub use self::signals::SignalOutcome;
 pub use self::start::RunningJob;
 pub(crate) use self::successors::Successors;
-pub use self::wake::Postponed;
 pub(crate) use self::wake::WATCHED_JOBS_MAX;
+pub use self::wake::{Postponed, Wake};
 use crate::access::Action;
 use crate::access::login::Caller;
 use crate::messages::Stored;
@@ -66,6 +70,14 @@ impl Queue {
         }
         stored.messages.iter().map(|message| canceled.contains(&(message.partition, message.seq))).collect()
     }
+}
+
+/// Admits a caller to what is meant for whoever enqueued a job. A producer proves that with the id, because positions can be guessed.
+fn require_producer_or_reader(caller: &Caller, job: &JobAddress) -> Result<(), Failure> {
+    if job.is_from_id() && caller.rights.may(Action::Produce, &job.topic) {
+        return Ok(());
+    }
+    caller.require(Action::Read, &job.topic)
 }
 
 /// The response to a query that a further step relies on.

@@ -4,10 +4,11 @@ use std::time::Duration;
 
 use mortarmq_admin_api::MessageId;
 use mortarmq_calls::{Failure, JobAddress};
+use mortarmq_shard::ledger::PROGRESS;
 use mortarmq_types::Position;
 
 use super::confirmed;
-use super::saved::{PROGRESS, WAITING_FOR};
+use super::saved::{WAITING_FOR, named};
 use crate::access::login::Caller;
 use crate::queue::Queue;
 
@@ -52,7 +53,7 @@ impl Queue {
         job: JobAddress,
         name: &str,
     ) -> Result<(Position, Option<String>), Failure> {
-        let reply = self.saved_values(caller, job, Some(name.to_owned()), None).await?;
+        let reply = self.saved_values(caller, named(job, name)).await?;
         Ok((reply.position, confirmed(reply)?.values.pop().map(|(_, json)| json)))
     }
 }

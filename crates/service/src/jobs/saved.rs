@@ -1,10 +1,10 @@
 //! Reads the values that a job has saved.
 
 use mortarmq_calls::{Failure, JobAddress, QueryReply, SavedValues, queries};
-use mortarmq_shard::ledger::StartedChildren;
+use mortarmq_shard::ledger::{PROGRESS, StartedChildren};
 use serde_json::json;
 
-use super::confirmed;
+use super::{confirmed, require_producer_or_reader};
 use crate::access::Action;
 use crate::access::login::Caller;
 use crate::queue::Queue;
@@ -17,16 +17,15 @@ impl Queue {
     pub async fn saved_values(
         &self,
         caller: &Caller,
-        job: JobAddress,
-        name: Option<String>,
-        max_bytes: Option<u64>,
+        query: queries::Saved,
     ) -> Result<QueryReply<SavedValues>, Failure> {
-        let is_public = name.as_deref().is_some_and(|name| PUBLIC_NAMES.contains(&name));
-        if !(is_public && job.is_from_id() && caller.rights.may(Action::Produce, &job.topic)) {
-            caller.require(Action::Read, &job.topic)?;
+        if query.name.as_deref().is_some_and(|name| PUBLIC_NAMES.contains(&name)) {
+            require_producer_or_reader(caller, &query.job)?;
+        } else {
+            caller.require(Action::Read, &query.job.topic)?;
         }
 
-        let reply = self.query(caller, queries::Saved { job, name, max_bytes }).await;
+        let reply = self.query(caller, query).await;
         let position = reply.position;
         let mut saved = confirmed(reply)?;
         for (_, text) in &mut saved.values {
@@ -46,7 +45,11 @@ impl Queue {
     }
 }
 
-pub(super) const PROGRESS: &str = "progress";
+/// The query for a job's value of one name.
+pub(super) fn named(job: JobAddress, name: &str) -> queries::Saved {
+    queries::Saved { job, name: Some(name.to_owned()), max_bytes: None, before: None }
+}
+
 pub(super) const WAITING_FOR: &str = "waiting_for";
 /// The values that are meant for whoever enqueued the job.
 pub(super) const PUBLIC_NAMES: [&str; 2] = [PROGRESS, WAITING_FOR];

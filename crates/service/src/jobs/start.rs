@@ -1,7 +1,7 @@
 //! Starts the children of a running job, in one commit with the saved value that names them.
 
 use mortarmq_admin_api::MessageId;
-use mortarmq_calls::{Failure, JobAddress, Receipt, queries};
+use mortarmq_calls::{Failure, JobAddress, Receipt};
 use mortarmq_shard::Rule;
 use mortarmq_shard::command::StartStep;
 use mortarmq_shard::ledger::{SavedValue, StartedChildren};
@@ -55,7 +55,7 @@ impl Queue {
 
     /// The children that an earlier copy of a request has stored.
     async fn started_before(&self, job: JobAddress, name: &str) -> Result<(Position, Vec<MessageId>), Failure> {
-        let reply = self.run_query(queries::Saved { job, name: Some(name.to_owned()), max_bytes: None }).await;
+        let reply = self.run_query(super::saved::named(job, name)).await;
         let position = reply.position;
         let saved = confirmed(reply).map_err(|failure| Failure { outcome: Outcome::Unknown, ..failure })?;
 

@@ -26,28 +26,42 @@ impl Queue {
         job: JobAddress,
         wait: Duration,
     ) -> Result<QueryReply<Box<JobResponse>>, Failure> {
-        caller.require_visible(&job.topic)?;
-        self.check_lock(caller, &job.topic).await?;
+        let (caller, ended) = self.park(caller, &job.topic, Query::JobEnd(job.clone()), wait).await?;
+        let Some(mut reply): Option<QueryReply<Box<JobResponse>>> = ended else {
+            return Ok(self.query(&caller, queries::Job { job }).await);
+        };
+
+        if let Ok(response) = &mut reply.result {
+            hide_texts(&caller, &self.catalog(), response, job.is_from_id());
+        }
+        Ok(reply)
+    }
+
+    /// Runs a query that the leader holds, for at most `wait`. The credential may be changed meanwhile, so this also returns the
+    /// caller as it is afterwards.
+    pub(super) async fn park<R: FromResponse>(
+        &self,
+        caller: &Caller,
+        topic: &str,
+        query: Query,
+        wait: Duration,
+    ) -> Result<(Caller, Option<QueryReply<R>>), Failure> {
+        caller.require_visible(topic)?;
+        self.check_lock(caller, topic).await?;
         let _permit = self.job_waits.admit(caller, 1)?;
 
-        let ended = tokio::select! {
+        let reply = tokio::select! {
             biased;
-            ended = tokio::time::timeout(wait, self.until_confirmed(Query::JobEnd(job.clone()))) => ended.ok(),
+            reply = tokio::time::timeout(wait, self.until_confirmed(query)) => reply.ok(),
             () = self.stop_requested() => return Err(stopping(Outcome::Refused)),
         };
 
-        // The credential may have been revoked during the wait.
-        let caller = &self.refresh(caller).await?;
-        let Some(mut reply): Option<QueryReply<Box<JobResponse>>> = ended else {
-            return Ok(self.query(caller, queries::Job { job }).await);
-        };
-        caller.require_visible(&job.topic)?;
-        caller.check_lock(&self.catalog(), &job.topic)?;
-
-        if let Ok(response) = &mut reply.result {
-            hide_texts(caller, &self.catalog(), response, job.is_from_id());
+        let caller = self.refresh(caller).await?;
+        if reply.is_some() {
+            caller.require_visible(topic)?;
+            caller.check_lock(&self.catalog(), topic)?;
         }
-        Ok(reply)
+        Ok((caller, reply))
     }
 
     /// The indexes of those jobs whose status is final, as soon as there is one or else after `wait`. An error counts as final unless
@@ -108,8 +122,8 @@ impl Queue {
         indexes.iter().copied().filter(|index| found.contains(&position(index))).collect()
     }
 
-    /// Repeats a query until a leader with a majority has responded. It takes no slot, because it can wait for long and its response
-    /// is small.
+    /// Repeats a query until a leader with a majority has responded. It takes no slot, because it can wait for long. The limit
+    /// on waits bounds the memory of the responses.
     pub(super) async fn until_confirmed<R: FromResponse>(&self, query: Query) -> QueryReply<R> {
         loop {
             let reply: QueryReply<R> =

@@ -1,4 +1,4 @@
-//! Runs a postponed job early, once the jobs that it waits for have ended.
+//! Runs a postponed job early, once the jobs that it waits for have ended, or it has got a signal.
 //!
 //! A wait for jobs of the job's own shard is replicated, and that shard's leader ends it. No leader sees the jobs of another shard, so
 //! this node watches those, only in its memory. The delay is then the guarantee and the wake only saves time, so a watch may give up
@@ -28,37 +28,71 @@ pub struct Postponed<'a> {
     pub group: &'a str,
     /// The lease that it ends.
     pub receipt: Receipt,
-    pub delay_ms: u64,
+    /// The settle that [`Queue::wait_for`] has returned.
+    pub kind: &'a SettleKind,
+}
+
+/// The events that end a postponement early.
+#[derive(Clone, Copy, Debug)]
+pub struct Wake<'a> {
+    /// The end of all the jobs with these ids, unless there are none.
+    pub until: &'a [String],
+    /// Any signal to the job.
+    pub on_signal: bool,
 }
 
 /// Jobs of the topic and group of one address.
 type Awaited = (JobAddress, Vec<(Partition, Seq)>);
 
 impl Queue {
-    /// The settle that postpones a job of `topic` until the jobs in `until` have ended, for at most `delay_ms`. One that is unknown, or
-    /// hidden from the caller, counts as ended. If this returns a plain postponement, [`Self::wake_after`] must follow it.
-    pub async fn wait_for(&self, caller: &Caller, topic: &str, delay_ms: u64, until: &[String]) -> SettleKind {
-        let ids = until.iter().filter_map(|id| MessageId::parse(id)).collect();
-        let found = tokio::time::timeout(PATIENCE, self.find_awaited(caller, ids)).await;
+    /// The settle that postpones a job of `topic` until its wake, for at most `delay_ms`. A job in `until` that is unknown, or hidden
+    /// from the caller, counts as ended. [`Self::wake_after`] must follow the settle.
+    ///
+    /// # Errors
+    /// For a wait for a signal, while a node of the previous release could lead.
+    pub async fn wait_for(
+        &self,
+        caller: &Caller,
+        topic: &str,
+        delay_ms: u64,
+        wake: Wake<'_>,
+    ) -> Result<SettleKind, Failure> {
+        let Wake { until, on_signal } = wake;
+        if on_signal {
+            self.require(Rule::SignalsAndOutput)?;
+        }
+
+        Ok(match self.find_in_shard(caller, topic, until).await {
+            // All of the jobs have ended. With `on_signal`, an empty list would mean that there were none.
+            Some(jobs) if jobs.is_empty() && on_signal && !until.is_empty() => SettleKind::Release,
+            Some(jobs) => SettleKind::Await { delay_ms, jobs: jobs.into(), on_signal },
+            None if on_signal => {
+                SettleKind::Await { delay_ms: delay_ms.min(CHECK_INTERVAL_MS), jobs: [].into(), on_signal }
+            }
+            None => SettleKind::Postpone { delay_ms: delay_ms.min(CHECK_INTERVAL_MS) },
+        })
+    }
+
+    /// The jobs with these ids, if the leader of a topic's shard can watch them all.
+    async fn find_in_shard(&self, caller: &Caller, topic: &str, ids: &[String]) -> Option<Vec<JobRun>> {
+        let ids = ids.iter().filter_map(|id| MessageId::parse(id)).collect();
+        let by_topic = tokio::time::timeout(PATIENCE, self.find_awaited(caller, ids)).await.ok()?.ok()?;
 
         let placement = self.backend.placement();
         let shard_of = |topic: &str| placement.as_ref().map(|table| table.shard_for(&Key::Name(topic.to_owned())));
-        match found {
-            Ok(Ok(by_topic))
-                if self.has(Rule::ParentsKnowChildren) && by_topic.keys().all(|it| shard_of(it) == shard_of(topic)) =>
-            {
-                let mut jobs = Vec::new();
-                for (of, positions) in by_topic.into_values() {
-                    let topic = of.incarnation.expect("an id names an incarnation");
-                    jobs.extend(positions.into_iter().map(|(partition, seq)| (topic, partition, seq)));
-                }
-                SettleKind::Await { delay_ms, jobs: JobRun::covering(jobs).into() }
-            }
-            Ok(_) | Err(_) => SettleKind::Postpone { delay_ms: delay_ms.min(CHECK_INTERVAL_MS) },
+        if !self.has(Rule::ParentsKnowChildren) || by_topic.keys().any(|it| shard_of(it) != shard_of(topic)) {
+            return None;
         }
+
+        let mut jobs = Vec::new();
+        for (of, positions) in by_topic.into_values() {
+            let topic = of.incarnation.expect("an id names an incarnation");
+            jobs.extend(positions.into_iter().map(|(partition, seq)| (topic, partition, seq)));
+        }
+        Some(JobRun::covering(jobs))
     }
 
-    /// If a postponement has been committed, watches the jobs in `until` for as long as its delay lasts.
+    /// If a postponement has been committed, and the leader does not watch the jobs in `until`, does so for as long as its delay lasts.
     pub fn wake_after(
         self: &Arc<Self>,
         caller: &Caller,
@@ -71,7 +105,12 @@ impl Queue {
             return;
         }
 
-        let Postponed { topic, group, receipt: Receipt { partition, seq, .. }, delay_ms } = postponed;
+        let Postponed { topic, group, receipt: Receipt { partition, seq, .. }, kind } = postponed;
+        let delay_ms = match *kind {
+            SettleKind::Postpone { delay_ms } => delay_ms,
+            SettleKind::Await { delay_ms, ref jobs, on_signal: true } if jobs.is_empty() => delay_ms,
+            _ => return,
+        };
         let weight = u32::try_from(until.len()).unwrap_or(u32::MAX).max(WATCH_WEIGHT_MIN);
         let Ok(permit) = Arc::clone(&self.watched_jobs).try_acquire_many_owned(weight) else { return };
         let Some(incarnation) = self.catalog().topic(topic).map(|listing| Some(listing.id)) else { return };

@@ -1,7 +1,7 @@
 //! `ChangeJob`: cancels or reschedules one message in one group. Other groups and links are unaffected.
 
 use mortarmq_delivery::{Delay, DropReason, JobStatus, MARKS_MAX, Now, Refused};
-use mortarmq_types::{Attempt, ClusterTime, DeliveryId, MemberId, Partition, Seq, TopicIncarnation};
+use mortarmq_types::{Attempt, ClusterTime, DeliveryId, GroupId, MemberId, Partition, Seq, TopicIncarnation};
 
 use super::record::{Happened, record};
 use super::{capacity, drop_dead, queue};
@@ -50,11 +50,7 @@ impl State {
 pub(super) fn apply(state: &mut State, change: &ChangeJob, effects: &mut Vec<Effect>) -> Result<Outcome, Refusal> {
     let status = |state: &State| state.job(change.topic, &change.group, change.partition, change.seq, state.time);
     let before = status(state)?;
-    if !state.topics[&change.topic].groups.contains_key(&change.group) {
-        queue::add_queue(state, change.topic, SettingsPatch::default())?;
-    }
-
-    let id = state.topics[&change.topic].groups[&change.group];
+    let id = group_or_queue(state, change.topic, &change.group)?;
     if state.groups[&id].partitions[change.partition.index()].remembers_request(change.request_id) {
         return Ok(Outcome::Job { code: JobCode::Again, status: before });
     }
@@ -74,6 +70,14 @@ pub(super) fn apply(state: &mut State, change: &ChangeJob, effects: &mut Vec<Eff
     }
 }
 
+/// The group of a job that has a [status](State::job). If it is missing, it is `default`, and is created.
+pub(super) fn group_or_queue(state: &mut State, topic: TopicIncarnation, name: &str) -> Result<GroupId, Refusal> {
+    if !state.topics[&topic].groups.contains_key(name) {
+        queue::add_queue(state, topic, SettingsPatch::default())?;
+    }
+    Ok(state.topics[&topic].groups[name])
+}
+
 /// A request to defer a message, under the limits that apply now.
 pub(super) fn delay(state: &mut State, ms: u64) -> Delay {
     capacity::make(state, 1);
@@ -86,8 +90,8 @@ pub(super) fn due_in(delay_ms: u64) -> String {
     format!("due in {delay_ms} ms")
 }
 
-/// The ledger entry for a new due time.
-pub(super) const fn deferred(kind: LedgerKind, seq: Seq, detail: &str) -> Happened<'_> {
+/// The ledger entry for an event that belongs to no delivery, such as a new due time.
+pub(super) const fn without_delivery(kind: LedgerKind, seq: Seq, detail: &str) -> Happened<'_> {
     let none = DeliveryId::ZERO;
     Happened { kind, seq, delivery_id: none, attempt: Attempt::ZERO, member: MemberId::ZERO, previous: none, detail }
 }
@@ -114,7 +118,7 @@ pub(super) fn change_message(
 
     let happened = if let Some(delay) = delay {
         own.reschedule(seq, delay, &rules, &index, now)?;
-        Some(deferred(LedgerKind::Rescheduled, seq, &detail))
+        Some(without_delivery(LedgerKind::Rescheduled, seq, &detail))
     } else if (action == JobAction::CancelRunning && own.cancel_leased(seq))
         || (action == JobAction::CancelAfterRun && own.cancel_after_run(seq))
     {
@@ -132,14 +136,19 @@ pub(super) fn change_message(
 }
 
 fn reached_limit(state: &State, change: &ChangeJob) -> Refusal {
-    let defaults = state.defaults();
     match change.action {
         JobAction::Cancel | JobAction::CancelRunning | JobAction::CancelAfterRun => {
             Refusal::CatalogQuota { what: "canceled jobs in a group's backlog, per partition", limit: MARKS_MAX }
         }
-        JobAction::Reschedule { .. } if state.has_room() => {
-            Refusal::DelayedFull { partition: change.partition, limit: defaults.max_delayed_per_partition }
-        }
-        JobAction::Reschedule { .. } => Refusal::DelayQuota { limit: defaults.state_entries_max },
+        JobAction::Reschedule { .. } => deferrals_full(state, change.partition),
+    }
+}
+
+pub(super) fn deferrals_full(state: &State, partition: Partition) -> Refusal {
+    let defaults = state.defaults();
+    if state.has_room() {
+        Refusal::DelayedFull { partition, limit: defaults.max_delayed_per_partition }
+    } else {
+        Refusal::DelayQuota { limit: defaults.state_entries_max }
     }
 }

@@ -62,13 +62,14 @@ mod set_id_key;
 mod set_nodes;
 mod set_paused;
 mod settle;
+mod signals;
 mod take;
 mod temporary;
 mod transaction;
 mod trim;
 mod turns;
 
-use crate::command::{Batch, BatchTime, Command, CommandError, Grant, STEPS_MAX};
+use crate::command::{Batch, BatchTime, Command, CommandError, Grant, Room, STEPS_MAX};
 use crate::defaults::Defaults;
 use crate::effect::Effect;
 use crate::outcome::{Outcome, Refusal};
@@ -230,10 +231,10 @@ fn run(state: &mut State, command: Command, copy_bytes_left: &mut u64, effects: 
         Command::MoveTaskPage(next) => move_task::messages(state, next, effects).unwrap_or_else(Outcome::Refused),
         Command::EndMoveTask(end) => move_task::end(state, end).unwrap_or_else(Outcome::Refused),
         Command::Recurring(command) => recurring::apply(state, *command, effects).unwrap_or_else(Outcome::Refused),
-        Command::Deliver(deliver) => match deliver.grant {
-            Grant::Push { .. } | Grant::Pull { .. } => deliver::apply(state, &deliver, effects),
-            Grant::Take(take) => take::apply(state, &deliver, take, effects),
-        },
+        Command::Deliver(deliver) if let Grant::Take(take) = deliver.grant => {
+            take::apply(state, &deliver, take, effects)
+        }
+        Command::Deliver(deliver) => deliver::apply(state, &deliver, effects),
         Command::LookAhead(command) => turns::look_ahead(state, command, effects),
         Command::ComparedKeys(command) => turns::follow_comparisons(state, &command, effects),
         Command::Settle(settle) => settle::apply(state, settle, effects),
@@ -245,16 +246,14 @@ fn run(state: &mut State, command: Command, copy_bytes_left: &mut u64, effects: 
         Command::Trim(trim) => trim::apply(state, trim, effects),
         Command::Evict(evict) => evict::apply(state, None, &evict, copy_bytes_left, effects),
         Command::EvictGroup { group, evict } => evict::apply(state, Some(group), &evict, copy_bytes_left, effects),
-        Command::SetRoom { topic, room } => {
-            state.room.insert(topic, room);
-            Outcome::Done
-        }
+        Command::SetRoom { topic, room } => set_room(state, topic, room),
         Command::Redrive(redrive) => redrive::apply(state, &redrive, effects),
         Command::RedriveFromStep(command) => redrive::from_step(state, &command, effects),
         Command::DropDead(drop) => drop_dead::apply(state, &drop, effects),
         Command::ChangeJob(change) => change_job::apply(state, &change, effects).unwrap_or_else(Outcome::Refused),
         Command::CancelTree(cancel) => parents::cancel_tree(state, *cancel, effects).unwrap_or_else(Outcome::Refused),
         Command::CloseCancel(parent) => parents::close_cancel(state, parent),
+        Command::SignalJob(signal) => signals::apply(state, &signal, effects).unwrap_or_else(Outcome::Refused),
         Command::Wake(wake) => parents::wake(state, wake, effects),
         Command::ChangeTopic(change) => change_topic::apply(state, &change, effects),
         Command::ChangeGroup(change) => change_group::apply(state, &change, effects),
@@ -271,6 +270,11 @@ fn run(state: &mut State, command: Command, copy_bytes_left: &mut u64, effects: 
         Command::Commit(commit) => transaction::commit(state, *commit, effects).unwrap_or_else(Outcome::Refused),
         Command::EndRevocation(end) => handover::end_revocation(state, end, effects),
     }
+}
+
+fn set_room(state: &mut State, topic: TopicIncarnation, room: Room) -> Outcome {
+    state.room.insert(topic, room);
+    Outcome::Done
 }
 
 /// Rejects a command whose apply version is not in force.

@@ -100,13 +100,18 @@ pub(super) fn wake(state: &mut State, Wake { parent, delivery }: Wake, effects: 
         return Outcome::Refused(Refusal::RepositionInProgress);
     }
 
-    // A job that has run since, as after its timeout, may be asleep by now.
-    if own.lease_of(parent.seq).is_some_and(|entry| entry.previous == delivery) {
-        // The change is refused only if the job is running or has ended.
-        _ = change_job::change_message(state, parent, JobAction::Reschedule { delay_ms: 0 }, 0, effects);
-    }
+    end_delay(state, parent, delivery, effects);
     state.parents_mut(parent.group).waiting.remove(&parent);
     Outcome::Done
+}
+
+/// Makes a job due, if it still has the delay that this delivery gave it. One that has run since, as after its timeout, may be asleep by now.
+pub(super) fn end_delay(state: &mut State, job: Parent, delivery: DeliveryId, effects: &mut Vec<Effect>) {
+    let entry = state.groups[&job.group].partitions[job.partition.index()].lease_of(job.seq);
+    if entry.is_some_and(|entry| entry.previous == delivery) {
+        // The change is refused only if the job is running or has ended.
+        _ = change_job::change_message(state, job, JobAction::Reschedule { delay_ms: 0 }, 0, effects);
+    }
 }
 
 /// Cancels a job. If it has begun, it may have children, so the cancel stays open until `CloseCancel`.

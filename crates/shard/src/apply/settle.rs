@@ -1,10 +1,10 @@
 //! `Settle`: acks, nacks, dead-letters, releases, postpones or extends deliveries, or saves values under them, each identified by its delivery id (P6, wire rule 3).
 
 use super::record::{Happened, record};
-use super::{change_job, ends, parents};
+use super::{change_job, ends, parents, signals};
 use crate::command::{ITEMS_MAX, Settle, SettleItem, SettleKind};
 use crate::effect::Effect;
-use crate::ledger::{LedgerKind, SavedValue};
+use crate::ledger::{LedgerKind, SaveEvent};
 use crate::outcome::{Outcome, Refusal, SettleCode};
 use crate::parents::Parent;
 use crate::rule::Rule;
@@ -39,7 +39,7 @@ fn apply_item(
     ended: &mut Vec<Ended>,
     effects: &mut Vec<Effect>,
 ) {
-    let delay = delay_of(state, id, &item.kind);
+    let delay = delay_of(state, id, item);
     let is_postponed = delay.ms > 0;
     let begins = begins_job(state, &item.kind);
 
@@ -110,7 +110,7 @@ fn apply_item(
 /// Whether a settle is a save after which its job has begun.
 #[inline]
 fn begins_job(state: &State, kind: &SettleKind) -> bool {
-    let is_step = |detail: &String| SavedValue::decode(detail).is_none_or(SavedValue::begins_job);
+    let is_step = |detail: &String| SaveEvent::decode(detail).is_none_or(SaveEvent::begins_job);
     (kind.is_advanced() || kind.saved().iter().any(is_step)) && state.has(Rule::BegunJobsAreKept)
 }
 
@@ -121,10 +121,17 @@ fn saved(kind: &SettleKind, delivery: (Seq, DeliveryId)) -> impl Iterator<Item =
 }
 
 /// The delay that a settle asks for; none unless it postpones.
-fn delay_of(state: &mut State, id: GroupId, kind: &SettleKind) -> Delay {
-    match *kind {
+fn delay_of(state: &mut State, id: GroupId, item: &SettleItem) -> Delay {
+    let job = Parent { group: id, partition: item.partition, seq: item.first_seq };
+    match item.kind {
+        // A reschedule would be refused during a reposition, and a release can have a backoff.
+        SettleKind::Await { delay_ms: 1.., on_signal: true, .. }
+            if signals::has_arrived(state, job, item.first_delivery) =>
+        {
+            change_job::delay(state, 1)
+        }
         SettleKind::Postpone { delay_ms: ms @ 1.. } => change_job::delay(state, ms),
-        SettleKind::Await { delay_ms: ms @ 1.., ref jobs } => {
+        SettleKind::Await { delay_ms: ms @ 1.., ref jobs, .. } => {
             change_job::delay(state, parents::delay_of_wait(state, id, ms, jobs))
         }
         _ => Delay::default(),
@@ -141,12 +148,17 @@ fn book_postponed(
     effects: &mut Vec<Effect>,
 ) {
     let detail = change_job::due_in(delay.ms);
-    let happened = postponed.iter().map(|(seq, _)| change_job::deferred(LedgerKind::Postponed, *seq, &detail));
+    let happened = postponed.iter().map(|(seq, _)| change_job::without_delivery(LedgerKind::Postponed, *seq, &detail));
     record(state, group, item.partition, happened, effects);
 
-    if let SettleKind::Await { jobs, .. } = &item.kind {
-        for &(seq, delivery) in postponed {
-            parents::begin_wait(state, Parent { group, partition: item.partition, seq }, delivery, jobs);
+    let SettleKind::Await { ref jobs, on_signal, .. } = item.kind else { return };
+    for &(seq, delivery) in postponed {
+        let job = Parent { group, partition: item.partition, seq };
+        if !(on_signal && jobs.is_empty()) {
+            parents::begin_wait(state, job, delivery, jobs);
+        }
+        if on_signal {
+            signals::begin_wait(state, job, delivery);
         }
     }
 }

@@ -1,5 +1,6 @@
-//! The `ChangeJob` command and its encoding.
+//! The commands `ChangeJob` and `SignalJob`, and their encoding.
 
+use bytes::Bytes;
 use mortarmq_types::{Partition, Seq, TopicIncarnation};
 
 use super::field::{fields, variants};
@@ -16,6 +17,18 @@ pub struct ChangeJob {
     pub action: JobAction,
     /// A random id that makes a repeat of the request harmless; 0 for none.
     pub request_id: u64,
+}
+
+/// Stores a signal for one message in one group. Needs apply version 6.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct SignalJob {
+    pub topic: TopicIncarnation,
+    /// As in [`ChangeJob`].
+    pub group: String,
+    pub partition: Partition,
+    pub seq: Seq,
+    /// An encoded [`Signal`](crate::ledger::Signal). A text field could not hold 1 MiB.
+    pub detail: Bytes,
 }
 
 /// A change to one message.
@@ -48,4 +61,5 @@ impl JobAction {
 }
 
 fields!(ChangeJob { topic, group, partition, seq, request_id, action });
+fields!(SignalJob { topic, group, partition, seq, detail });
 variants!(JobAction { 0 => Cancel, 1 => Reschedule { delay_ms }, 2 => CancelRunning, 3 => CancelAfterRun });

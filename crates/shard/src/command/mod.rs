@@ -58,7 +58,7 @@ pub use exchange::ExchangeCommand;
 pub use family::{FamilyCommand, MoveStep};
 pub use forward::{Forward, Hop};
 pub use import::{Chunk, DelayedRows, DraftPiece, Import, ImportedEvent, ImportedRecord, KeyRows, Rows, StatePiece};
-pub use job::{ChangeJob, JobAction};
+pub use job::{ChangeJob, JobAction, SignalJob};
 pub use links::{Feed, NewLink};
 pub use move_tasks::{EndMoveTask, MoveTaskMessage, MoveTaskPage, StartMoveTask};
 pub use owner::{OwnerAction, OwnerCommand};
@@ -227,6 +227,8 @@ commands! {
     76 => SetIdKey(IdKey), since 6;
     /// Drops the messages that a later one of the same key supersedes.
     77 => ComparedKeys(ComparedKeys), since 6;
+    /// Stores a signal, and wakes its job.
+    78 => SignalJob(Box<SignalJob>), since 6;
 }
 
 impl Command {
@@ -253,6 +255,7 @@ impl Command {
             | Self::Attach { .. }
             | Self::ChangeJob(_)
             | Self::CancelTree(_)
+            | Self::SignalJob(_)
             | Self::StartMoveTask(_) => all + 5,
             // The partitions of the topic and of its dead-letter topic.
             Self::ChangeTopic(_) => 2 * all,

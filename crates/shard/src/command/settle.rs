@@ -83,7 +83,7 @@ pub enum SettleKind {
         /// An encoded [`JobResult`].
         result: String,
     },
-    /// As [`Self::Extend`], and keeps values in the message's history. Needs apply version 5, or 6 with a drop or a page.
+    /// As [`Self::Extend`], and keeps values in the message's history. Needs apply version 5, or 6 with anything but values.
     Save {
         /// At most [`ITEMS_MAX`] encoded [`SaveEvent`]s.
         values: Vec<String>,
@@ -101,6 +101,8 @@ pub enum SettleKind {
         delay_ms: u64,
         /// At most [`ITEMS_MAX`] runs.
         jobs: Box<[JobRun]>,
+        /// Whether any signal also ends the delay, even one that has arrived during the lease. Without jobs, nothing else then does.
+        on_signal: bool,
     },
 }
 
@@ -218,8 +220,8 @@ impl Field for Settle {
                     out.put_u8(16);
                     step.write(out);
                 }
-                SettleKind::Await { delay_ms, jobs } => {
-                    out.put_u8(17);
+                SettleKind::Await { delay_ms, jobs, on_signal } => {
+                    out.put_u8(if *on_signal { 18 } else { 17 });
                     out.put_u64(*delay_ms);
                     jobs.to_vec().write(out);
                 }
@@ -273,7 +275,11 @@ impl Field for Settle {
                         SettleKind::Save { values: values.collect::<Result<_, _>>()?, is_advanced: kind == 15 }
                     }
                     16 => SettleKind::Start(fields.read("step")?),
-                    17 => SettleKind::Await { delay_ms: fields.u64()?, jobs: fields.read::<Vec<_>>("jobs")?.into() },
+                    kind @ (17 | 18) => SettleKind::Await {
+                        delay_ms: fields.u64()?,
+                        jobs: fields.read::<Vec<_>>("jobs")?.into(),
+                        on_signal: kind == 18,
+                    },
                     found => return Err(CommandError::Field { field: "kind", found: u64::from(found) }),
                 },
             };
@@ -326,7 +332,12 @@ mod tests {
 
         let run = JobRun { topic: 2.into(), partition: 3.into(), first_seq: 4.into(), count: 5 };
         let golden = b"\x11\0\0\0\0\0\0\0\x01\0\x01\0\0\0\0\0\0\0\x02\0\x03\0\0\0\0\0\0\0\x04\0\x05";
-        assert_encoding(SettleKind::Await { delay_ms: 1, jobs: [run].into() }, golden, 6);
+        assert_encoding(SettleKind::Await { delay_ms: 1, jobs: [run].into(), on_signal: false }, golden, 6);
+        assert_encoding(
+            SettleKind::Await { delay_ms: 1, jobs: [].into(), on_signal: true },
+            b"\x12\0\0\0\0\0\0\0\x01\0\0",
+            6,
+        );
     }
 
     fn assert_encoding(kind: SettleKind, golden: &[u8], apply_version: u32) {

@@ -143,7 +143,7 @@ pub(super) fn first_unsettled(
 
     let expires = |seq: Seq| schedule.get(seq).is_some_and(|it| is_expendable(&it) && !group.has_withdrawn(it.at));
     let ahead = (group.position().get()..=partition.last_seq.get()).map(Seq::new);
-    let new = Stop::find(ahead.map(|seq| (seq, group.owes(seq, None) && !expires(seq))));
+    let new = Stop::find(ahead.map(|seq| (seq, group.owes(seq, None) && (!expires(seq) || group.has_begun(seq)))));
 
     [group.lowest_offered().map(Stop::Found), delayed, new].into_iter().flatten().min_by_key(|stop| stop.seq())
 }

@@ -1,15 +1,17 @@
-//! Workers of two queues of their own. Each job of the first starts children in the second, and waits for them without a timeout.
+//! Workers of two queues of their own. Each job of the first starts children in the second, waits for them, and then for a signal,
+//! both without a timeout.
 //!
-//! Starts are repeated, and leases are abandoned at any point. A parent must have one set of children and never wake early. A missed
-//! wake leaves its queue undrained, which fails the run.
+//! Starts are repeated, and leases are abandoned at any point. A parent must have one set of children and never wake early. Signals come at
+//! any time until one is confirmed, and every read must show the first. A missed wake leaves its queue undrained, which fails the run.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use mortarmq_node::{
-    Call, CallResponse, Delivery, ErrorCode, GroupName, JobAddress, Query, QueryResponse, Receipt, Receive, Settlement,
+    AdminOperation, Call, CallResponse, Delivery, ErrorCode, GroupName, JobAddress, Query, QueryResponse, Receipt,
+    Receive, Settlement,
 };
 use mortarmq_shard::command::StartStep;
-use mortarmq_shard::ledger::StartedChildren;
+use mortarmq_shard::ledger::{Signal, StartedChildren};
 use mortarmq_shard::parents::JobRun;
 use mortarmq_shard::queue::QUEUE_GROUP;
 use mortarmq_shard::record::NewRecord;
@@ -42,6 +44,8 @@ pub(crate) enum ParentCall {
     Start(Run),
     CheckChildren(Run),
     Wait(Run),
+    Signal(Seq),
+    ReadSignal { run: Run, is_confirmed: bool },
 }
 
 /// One lease of a parent.
@@ -57,6 +61,9 @@ struct Family {
     children: BTreeSet<Child>,
     /// The first delivery whose wait was confirmed.
     waited: Option<DeliveryId>,
+    is_signal_confirmed: bool,
+    /// The value that a read of its signal has shown.
+    signal: Option<String>,
 }
 
 type Child = (Partition, Seq);
@@ -75,6 +82,14 @@ impl World {
         if !self.is_healing && self.parents.rng.one_in(5) {
             self.call(Caller::Nobody, Call::Publish(jobs(parents, Seq::ZERO, 1)));
         }
+        if self.is_healing {
+            Vec::from_iter(self.parents.families.keys().copied()).into_iter().for_each(|parent| self.signal(parent));
+        } else if self.parents.rng.one_in(4) {
+            // The newest may not have run yet, or not exist.
+            let next = self.parents.families.last_key_value().map_or(0, |(seq, _)| seq.get()) + 2;
+            let parent = Seq::new(self.parents.rng.between(next.saturating_sub(4).max(1), next));
+            self.signal(parent);
+        }
         for (topic, purpose) in [(parents, ParentCall::ReceiveParents), (children, ParentCall::ReceiveChildren)] {
             let lease_ms = Some(if self.is_healing { 10_000 } else { 700 });
             let receive = Receive { max_messages: 4, lease_ms, ..self.plain_receive(topic) };
@@ -91,6 +106,7 @@ impl World {
                 self.start_children(run);
             }
             (ParentCall::ReadSaved(_) | ParentCall::CheckChildren(_), Err(_)) => {}
+            (ParentCall::Signal(_) | ParentCall::ReadSignal { .. }, Err(_)) => {}
             (_, Err(failure)) if is_transient(&failure) => {}
             (_, Ok(CallResponse::Query(_))) if is_stale => {}
             (ParentCall::ReceiveParents, Ok(CallResponse::Received(received))) => {
@@ -109,6 +125,10 @@ impl World {
             }
             (ParentCall::ReadSaved(run) | ParentCall::CheckChildren(run), Ok(CallResponse::Query(response))) => {
                 self.continue_parent(run, *response);
+            }
+            (ParentCall::Signal(parent), Ok(_)) => self.family(parent).is_signal_confirmed = true,
+            (ParentCall::ReadSignal { run, is_confirmed }, Ok(CallResponse::Query(response))) => {
+                self.use_signal(run, is_confirmed, *response);
             }
             (ParentCall::Wait(run), Ok(CallResponse::Settled(results))) => {
                 if matches!(results[..], [Settlement::Done | Settlement::Retried]) {
@@ -178,22 +198,66 @@ impl World {
                 Some(None) | None => self.fail(format!("P1: the saved values of {run:?} are damaged: {saved:?}")),
             },
             QueryResponse::JobPositions(ended) if ended.found.len() == CHILDREN => {
-                self.settle_parent(Caller::Nobody, run, SettleKind::Ack);
+                let is_confirmed = self.family(run.receipt.seq).is_signal_confirmed;
+                let query =
+                    Query::Signals { job: self.parents.address(0, run.receipt.seq), name: Some(SIGNAL.to_owned()) };
+                self.call(Caller::Parents(ParentCall::ReadSignal { run, is_confirmed }), Call::Query(query));
             }
             QueryResponse::JobPositions(_) => {
                 let topic = self.parents.queue(1).topic;
                 let children =
                     self.family(run.receipt.seq).children.iter().map(|&(partition, seq)| (topic, partition, seq));
-                let wait =
-                    SettleKind::Await { delay_ms: AGE_MAX_MS, jobs: JobRun::covering(children.collect()).into() };
+                let wait = SettleKind::Await {
+                    delay_ms: AGE_MAX_MS,
+                    jobs: JobRun::covering(children.collect()).into(),
+                    on_signal: false,
+                };
                 self.settle_parent(Caller::Parents(ParentCall::Wait(run)), run, wait);
             }
             other => self.fail(format!("unexpected response to {run:?}: {other:?}")),
         }
     }
 
+    /// Sends a parent a signal with a new value, unless one is confirmed. A further one would hide a missed wake.
+    fn signal(&mut self, parent: Seq) {
+        if self.parents.families.get(&parent).is_some_and(|family| family.is_signal_confirmed) {
+            return;
+        }
+        let detail = Signal { name: SIGNAL, json: &self.now_us.to_string() }.encode().expect("the name is valid");
+        let signal = AdminOperation::Signal { job: self.parents.address(0, parent), detail };
+        self.call(Caller::Parents(ParentCall::Signal(parent)), Call::Admin(signal));
+    }
+
+    /// `is_confirmed` says whether a signal was confirmed before the read began.
+    fn use_signal(&mut self, run: Run, is_confirmed: bool, response: QueryResponse) {
+        let QueryResponse::Signals(mut found) = response else {
+            return self.fail(format!("unexpected response to {run:?}: {response:?}"));
+        };
+        let parent = run.receipt.seq;
+
+        if let Some(json) = found.signals.pop().and_then(|signal| signal.json) {
+            if *self.family(parent).signal.get_or_insert_with(|| json.clone()) != json {
+                return self.fail(format!("a later signal has replaced the first of parent {parent}"));
+            }
+            self.settle_parent(Caller::Nobody, run, SettleKind::Ack);
+        } else if is_confirmed && found.closed.is_none() {
+            self.fail(format!("P1: the confirmed signal of parent {parent} is lost"));
+        } else {
+            self.tally.reach("signal awaited");
+            if self.parents.rng.coin() {
+                self.signal(parent);
+            }
+            self.settle_parent(
+                Caller::Nobody,
+                run,
+                SettleKind::Await { delay_ms: AGE_MAX_MS, jobs: [].into(), on_signal: true },
+            );
+        }
+    }
+
     fn read_saved(&mut self, run: Run) {
-        let query = Query::Saved { job: self.parents.address(0, run), name: None, max_bytes: None };
+        let query =
+            Query::Saved { job: self.parents.address(0, run.receipt.seq), name: None, max_bytes: None, before: None };
         self.call(Caller::Parents(ParentCall::ReadSaved(run)), Call::Query(query));
     }
 
@@ -210,7 +274,7 @@ impl World {
 
     fn check_children(&mut self, run: Run) {
         let jobs = self.family(run.receipt.seq).children.iter().copied().collect();
-        let query = Query::EndedJobs { of: self.parents.address(1, run), jobs, waits: false };
+        let query = Query::EndedJobs { of: self.parents.address(1, run.receipt.seq), jobs, waits: false };
         self.call(Caller::Parents(ParentCall::CheckChildren(run)), Call::Query(query));
     }
 
@@ -242,9 +306,9 @@ impl Parents {
         GroupName { topic: self.topics.expect("a job was delivered")[topic], name: QUEUE_GROUP.to_owned() }
     }
 
-    fn address(&self, topic: usize, Run { receipt: Receipt { partition, seq, .. }, .. }: Run) -> JobAddress {
+    fn address(&self, topic: usize, seq: Seq) -> JobAddress {
         let incarnation = Some(self.queue(topic).topic);
-        JobAddress { topic: TOPICS[topic].to_owned(), group: None, partition, seq, incarnation }
+        JobAddress { topic: TOPICS[topic].to_owned(), group: None, partition: Partition::ZERO, seq, incarnation }
     }
 }
 
@@ -261,5 +325,6 @@ fn jobs(topic: TopicIncarnation, parent: Seq, count: usize) -> PublishRun {
 
 const TOPICS: [&str; 2] = ["parents", "children"];
 const CHILDREN: usize = 3;
+const SIGNAL: &str = "go";
 /// The approximate number of polls in the workload.
 const TURNS: u64 = 150;

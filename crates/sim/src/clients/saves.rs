@@ -102,7 +102,7 @@ impl World {
 
     fn read_values(&mut self, check: usize) {
         let job = self.address_of(self.saves.checks[check].0);
-        self.call(Caller::Save { check }, Call::Query(Query::Saved { job, name: None, max_bytes: None }));
+        self.call(Caller::Save { check }, Call::Query(Query::Saved { job, name: None, max_bytes: None, before: None }));
     }
 
     fn may_save(&self) -> bool {

@@ -115,6 +115,7 @@ fn seeds_with_parents_detect_bugs_in_starts_and_waits() {
         (Mutant::StartRepeated, "started its children twice"),
         (Mutant::WakeIgnoresSiblings, "woke before its children had ended"),
         (Mutant::WaitForgotten, "a group of parents has"),
+        (Mutant::SignalMissed, "a group of parents has"),
     ] {
         mutants::choose(Some(mutant));
         let mut failures = (160..170).filter_map(|seed| play(&draw(seed), Keep::default()).failure);

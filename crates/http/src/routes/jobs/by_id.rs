@@ -1,7 +1,11 @@
 //! `/v1/jobs/{id}`: one job, named by its id.
 
+use std::borrow::Cow;
+
 use mortarmq_admin_api::{Committed, JobView, MessageId, MessageLocation};
 use mortarmq_calls::JobAddress;
+use serde::Serialize;
+use utoipa::ToSchema;
 
 use super::{
     CancelRequest, GroupOption, JobStatus, RescheduleRequest, RetryRequest, apply, canceling, group_of, rescheduling,
@@ -30,6 +34,23 @@ pub(crate) async fn status(node: Context, Segments(id): Segments<String>, parame
 pub(crate) async fn position(node: Context, Segments(id): Segments<String>) -> RouteResult {
     let JobAddress { topic, partition, seq, .. } = node.queue().locate_job(&node.caller, parse(&id)?).await?;
     json(&MessageLocation { topic, partition: partition.get(), sequence: seq.get() })
+}
+
+/// The key of a job.
+#[derive(Serialize, ToSchema)]
+struct JobKey<'a> {
+    /// `null` if it has none.
+    key: Option<Cow<'a, str>>,
+}
+
+/// Show a job's key
+#[utoipa::path(get, path = "/v1/jobs/{id}/key", operation_id = "job_key", tag = "jobs", params(GroupOption),
+    responses((status = 200, description = "The key, as text.", body = JobKey)),
+)]
+pub(crate) async fn key(node: Context, Segments(id): Segments<String>, parameters: Parameters) -> RouteResult {
+    let job = address(&node, &id, group_of(&parameters, None)?).await?;
+    let key = node.queue().job_key(&node.caller, job).await?;
+    json(&JobKey { key: (!key.is_empty()).then(|| String::from_utf8_lossy(&key)) })
 }
 
 /// Cancel a job

@@ -3,9 +3,11 @@
 pub(crate) mod bulk;
 pub(crate) mod by_id;
 pub(crate) mod by_position;
+pub(crate) mod events;
 pub(crate) mod list;
 pub(crate) mod progress;
 pub(crate) mod saved;
+pub(crate) mod signals;
 pub(crate) mod statuses;
 
 use std::time::Duration;
@@ -104,14 +106,15 @@ impl<'a> JobStatus<'a> {
         let (result, result_error) = match stored.map(JobResult::decode) {
             None => (None, None),
             Some(JobResult::Error(text)) => (Some(RawValue::NULL), Some(Some(text))),
-            Some(JobResult::Value(json)) => {
-                let value =
-                    serde_json::from_str(json).map_err(|_| Refusal::internal("the stored result is not JSON"))?;
-                (Some(value), Some(None))
-            }
+            Some(JobResult::Value(json)) => (Some(stored_json(json)?), Some(None)),
         };
         Ok(Self { view, result, result_error })
     }
+}
+
+/// A result, saved value, signal or output, as part of a response.
+fn stored_json(json: &str) -> Result<&RawValue, Refusal> {
+    serde_json::from_str(json).map_err(|_| Refusal::internal("a stored value is not JSON"))
 }
 
 /// Responds with a job's status, after the wait that the request asks for.

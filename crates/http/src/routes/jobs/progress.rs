@@ -8,19 +8,18 @@ use serde_json::value::RawValue;
 use utoipa::ToSchema;
 
 use super::by_position::JobPath;
-use super::{GroupOption, by_id, by_position, group_of};
+use super::{GroupOption, by_id, by_position, group_of, stored_json};
 use crate::intake::Context;
 use crate::parameters::{Parameters, Segments};
-use crate::refusal::Refusal;
 use crate::response::{RouteResult, committed, json};
 
 /// The progress of a job.
 #[derive(Serialize, ToSchema)]
-struct ProgressView {
+struct ProgressView<'a> {
     /// Its saved value `progress`. Absent if it has none.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Option<Value>)]
-    value: Option<Box<RawValue>>,
+    value: Option<&'a RawValue>,
     /// How many of the jobs in its saved value `waiting_for` have ended.
     ended: usize,
     /// How many jobs that value names.
@@ -49,7 +48,6 @@ pub(crate) async fn job_progress(node: Context, path: JobPath, parameters: Param
 
 async fn respond(node: &Context, job: JobAddress) -> RouteResult {
     let (position, Progress { value, ended, total }) = node.queue().progress(&node.caller, job).await?;
-    let value = value.map(RawValue::from_string).transpose();
-    let value = value.map_err(|_| Refusal::internal("a saved value is not JSON"))?;
+    let value = value.as_deref().map(stored_json).transpose()?;
     json(&committed(position, ProgressView { value, ended, total }))
 }

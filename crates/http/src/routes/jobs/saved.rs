@@ -1,35 +1,17 @@
-//! The values that a job saves under its lease: the body of a save, and `GET J/saved`.
+//! `GET J/saved`: the values that a job has saved.
 
 use mortarmq_admin_api::Committed;
-use mortarmq_calls::{ErrorCode, JobAddress, SavedValues};
-use mortarmq_shard::SettleKind;
-use mortarmq_shard::ledger::{SaveError, SaveEvent, SavedValue};
-use serde::{Deserialize, Serialize, Serializer};
+use mortarmq_calls::{JobAddress, SavedValues, queries};
+use serde::{Serialize, Serializer};
 use serde_json::value::RawValue;
 use utoipa::{IntoParams, ToSchema};
 
 use super::by_position::JobPath;
-use super::{GroupOption, by_id, by_position, group_of};
-use crate::body::{self, Bounded, Fields};
+use super::{GroupOption, by_id, by_position, group_of, stored_json};
 use crate::intake::Context;
 use crate::parameters::{Parameters, Segments};
 use crate::refusal::Refusal;
 use crate::response::{RouteResult, committed, json, marked};
-
-/// The body of `settle=save`.
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-struct SaveBody<'a> {
-    #[serde(borrow, default)]
-    values: Fields<'a, ITEMS_MAX>,
-    #[serde(borrow, default)]
-    pages: Fields<'a, ITEMS_MAX>,
-    drop: Option<Bounded<String, ITEMS_MAX>>,
-    #[serde(default)]
-    number: u32,
-    #[serde(default)]
-    advanced: bool,
-}
 
 /// The values that a read selects.
 #[derive(IntoParams)]
@@ -40,6 +22,8 @@ struct Selection {
     name: Option<String>,
     /// Shows only the newest values that fit in this size, with their names.
     max_bytes: Option<u64>,
+    /// Shows the older values that an earlier response has left out.
+    before: Option<u64>,
 }
 
 /// The values of a job.
@@ -53,12 +37,18 @@ struct SavedView<'a> {
     complete: bool,
     /// Whether `max_bytes` has left out older values.
     partial: bool,
+    /// If so, the parameter `before` that shows them.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    before: Option<u64>,
     /// The number of all the job's values, without pages. Absent while a node of 0.5.0 leads.
     #[serde(skip_serializing_if = "Option::is_none")]
     names: Option<u64>,
     /// The size of those values with their names. Absent whenever `names` is.
     #[serde(skip_serializing_if = "Option::is_none")]
     bytes: Option<u64>,
+    /// The size of the output of all its attempts. Absent whenever `names` is.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    output_bytes: Option<u64>,
     /// A number that differs for each replay of the job. Absent if it was never replayed.
     #[serde(skip_serializing_if = "Option::is_none")]
     replay: Option<u64>,
@@ -66,42 +56,14 @@ struct SavedView<'a> {
 
 impl Selection {
     fn of(parameters: &Parameters) -> Result<Self, Refusal> {
+        let number = |name| parameters.number(name, 0..=u64::MAX);
         let selection =
-            Self { name: parameters.text("name")?, max_bytes: parameters.number("max_bytes", 0..=u64::MAX)? };
-        if selection.name.is_some() && selection.max_bytes.is_some() {
-            return Err(Refusal::parameter("conflicting parameters: name takes no max_bytes"));
+            Self { name: parameters.text("name")?, max_bytes: number("max_bytes")?, before: number("before")? };
+        if selection.name.is_some() && selection.max_bytes.or(selection.before).is_some() {
+            return Err(Refusal::parameter("conflicting parameters: name takes no max_bytes or before"));
         }
         Ok(selection)
     }
-}
-
-/// The action that the body of a save asks for.
-pub(in crate::routes) fn parse_save(bytes: &[u8]) -> Result<SettleKind, Refusal> {
-    let SaveBody { values: Fields(values), pages: Fields(pages), drop, number, advanced } = body::parse(bytes)?;
-    let prefixes = drop.map(|Bounded(prefixes)| prefixes).unwrap_or_default();
-    if !(1..=ITEMS_MAX).contains(&(values.len() + pages.len() + prefixes.len())) {
-        return Err(Refusal::parameter(format!("values required: send 1 to {ITEMS_MAX}, counting pages and drops")));
-    }
-
-    // The order is that of their effects: a drop must spare the pages and values of its own save.
-    let mut details = Vec::new();
-    for prefix in &prefixes {
-        details.push(encode(prefix, SaveEvent::Drop { number, prefix })?);
-    }
-    for (name, page) in &pages {
-        details.push(encode(name, SaveEvent::Page(SavedValue { number, name, json: page.get() }))?);
-    }
-    for (name, value) in &values {
-        details.push(encode(name, SaveEvent::Value(SavedValue { number, name, json: value.get() }))?);
-    }
-    Ok(SettleKind::Save { values: details, is_advanced: advanced })
-}
-
-fn encode(name: &str, event: SaveEvent<'_>) -> Result<String, Refusal> {
-    event.encode().map_err(|error| match error {
-        SaveError::Name => Refusal::parameter(format!("invalid name; nothing was saved: {error}")),
-        SaveError::TooLarge { .. } => Refusal::new(ErrorCode::TooLarge, format!("cannot save {name:?}: {error}")),
-    })
 }
 
 /// Show the values that a job has saved
@@ -128,24 +90,26 @@ pub(crate) async fn saved_values(node: Context, path: JobPath, parameters: Param
 }
 
 async fn respond(node: &Context, job: JobAddress, parameters: &Parameters) -> RouteResult {
-    let Selection { name, max_bytes } = Selection::of(parameters)?;
-    let (mark, saved) = marked(node.queue().saved_values(&node.caller, job, name, max_bytes).await?)?;
-    let SavedValues { ref values, is_complete, replay, is_partial, totals, .. } = saved;
+    let Selection { name, max_bytes, before } = Selection::of(parameters)?;
+    let query = queries::Saved { job, name, max_bytes, before };
+    let (mark, saved) = marked(node.queue().saved_values(&node.caller, query).await?)?;
+    let SavedValues { ref values, is_complete, replay, before, totals, .. } = saved;
 
-    let values = values.iter().map(|(name, json)| Ok((name.as_str(), serde_json::from_str(json)?)));
-    let values =
-        values.collect::<serde_json::Result<_>>().map_err(|_| Refusal::internal("a saved value is not JSON"))?;
-    let names = totals.map(|totals| totals.names);
-    let bytes = totals.map(|totals| totals.bytes);
-    json(&committed(
-        mark.position,
-        SavedView { values, complete: is_complete, partial: is_partial, names, bytes, replay },
-    ))
+    let values = values.iter().map(|(name, json)| Ok((name.as_str(), stored_json(json)?)));
+    let values = values.collect::<Result<_, Refusal>>()?;
+    let view = SavedView {
+        values,
+        complete: is_complete,
+        partial: before.is_some(),
+        before,
+        names: totals.map(|totals| totals.names),
+        bytes: totals.map(|totals| totals.bytes),
+        output_bytes: totals.map(|totals| totals.output_bytes),
+        replay,
+    };
+    json(&committed(mark.position, view))
 }
 
 fn as_object<S: Serializer>(values: &[(&str, &RawValue)], serializer: S) -> Result<S::Ok, S::Error> {
     serializer.collect_map(values.iter().copied())
 }
-
-/// The values, pages and drops of one save.
-const ITEMS_MAX: usize = 1000;

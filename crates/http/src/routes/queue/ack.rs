@@ -12,8 +12,9 @@ use mortarmq_shard::settings::{AGE_MAX_MS, LEASE_MAX_MS};
 use serde::Serialize;
 use utoipa::ToSchema;
 
-use super::ack_body::{AckBody, Until};
+use super::ack_body::{AckBody, Until, wake_of};
 use super::leased::{self, MESSAGES_MAX, PAYLOAD_BYTES_MAX, to_line};
+use super::save_body::parse_save;
 use super::worker::identify_worker;
 use super::{group_of, handle, lease_of, with_position};
 use crate::body::RawBody;
@@ -22,7 +23,6 @@ use crate::parameters::{Headers, Parameters, Segments, either};
 use crate::payload::{Encoding, Message};
 use crate::refusal::Refusal;
 use crate::response::{RouteResult, json};
-use crate::routes::jobs::saved::parse_save;
 
 /// The results of a batch, in the order of its handles.
 #[derive(Default, Serialize, ToSchema)]
@@ -101,8 +101,8 @@ pub(crate) async fn answer(
         body.result = None;
     }
     let until = body.until.take();
-    if let (Some(Until(ids)), &SettleKind::Postpone { delay_ms }) = (&until, &kind) {
-        kind = Box::pin(node.queue().wait_for(&node.caller, &topic, delay_ms, ids)).await;
+    if let (Some(wake), &SettleKind::Postpone { delay_ms }) = (wake_of(until.as_ref(), body.on_signal), &kind) {
+        kind = Box::pin(node.queue().wait_for(&node.caller, &topic, delay_ms, wake)).await?;
     }
     let (handles, kinds): (Vec<_>, Vec<_>) = body.into_items(&kind)?.into_iter().unzip();
 
@@ -131,8 +131,8 @@ pub(crate) async fn answer(
         (position, settlements, None)
     };
 
-    if let (Some(Until(ids)), [(receipt, SettleKind::Postpone { delay_ms })]) = (&until, &items[..]) {
-        let postponed = Postponed { topic: &topic, group: &group, receipt: *receipt, delay_ms: *delay_ms };
+    if let (Some(Until(ids)), [(receipt, kind)]) = (&until, &items[..]) {
+        let postponed = Postponed { topic: &topic, group: &group, receipt: *receipt, kind };
         node.api.queue.wake_after(&node.caller, postponed, settlements[0], ids);
     }
 

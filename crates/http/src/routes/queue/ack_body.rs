@@ -1,6 +1,7 @@
 //! The body of an ack: the handles of a batch, and the results or the error text that the job's history keeps.
 
 use mortarmq_calls::ErrorCode;
+use mortarmq_service::Wake;
 use mortarmq_shard::SettleKind;
 use mortarmq_shard::ledger::{JobResult, TEXT_BYTES_MAX, VALUE_BYTES_MAX, longest_start};
 use serde::Deserialize;
@@ -24,6 +25,11 @@ impl TryFrom<Bounded<String, 1000>> for Until {
     }
 }
 
+/// The wake that the fields `until` and `on_signal` ask for, if any.
+pub(super) fn wake_of(until: Option<&Until>, on_signal: bool) -> Option<Wake<'_>> {
+    (until.is_some() || on_signal).then(|| Wake { until: until.map_or(&[], |Until(ids)| ids), on_signal })
+}
+
 /// The leases to settle, if the query names none, and what to record.
 #[derive(Default, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
@@ -31,7 +37,7 @@ impl TryFrom<Bounded<String, 1000>> for Until {
 pub(super) struct AckBody<'a> {
     #[schema(value_type = Option<Vec<String>>, min_items = 1, max_items = 100)]
     receipt_handles: Option<Bounded<String, 100>>,
-    /// The result of a single ack: any JSON value of up to 64 KiB.
+    /// The result of a single ack: any JSON value of up to 1 MiB.
     #[serde(borrow)]
     #[schema(value_type = Option<Value>)]
     pub(super) result: Option<&'a RawValue>,
@@ -46,6 +52,9 @@ pub(super) struct AckBody<'a> {
     /// For a single `settle=postpone`: ends the delay once all these jobs have ended or are unknown.
     #[schema(value_type = Option<Vec<String>>, min_items = 1, max_items = 1000)]
     pub(super) until: Option<Until>,
+    /// For a single `settle=postpone`: ends the delay at the job's next signal, or at once if one has come during this lease.
+    #[serde(default)]
+    pub(super) on_signal: bool,
 }
 
 impl<'a> AckBody<'a> {
@@ -59,6 +68,9 @@ impl<'a> AckBody<'a> {
         let body = parsed?;
         if body.until.is_some() {
             return Err(Refusal::parameter("until needs one receipt_handle, in the query"));
+        }
+        if body.on_signal {
+            return Err(Refusal::parameter("on_signal needs one receipt_handle, in the query"));
         }
         if body.result.is_some() {
             return Err(Refusal::parameter("a batch takes results, with one value for each of its receipt_handles"));
@@ -79,7 +91,13 @@ impl<'a> AckBody<'a> {
                 "result" => body.result = Some(value).filter(|value| !is_null(value)),
                 "result_error" => body.result_error = text(&name, value)?,
                 "reason" => body.reason = text(&name, value)?,
-                "until" if !is_postponed => return Err(Refusal::parameter("only settle=postpone takes until")),
+                "until" | "on_signal" if !is_postponed => {
+                    return Err(Refusal::parameter(format!("only settle=postpone takes {name}")));
+                }
+                "on_signal" => {
+                    let invalid = |_| Refusal::parameter("on_signal must be true or false");
+                    body.on_signal = serde_json::from_str(value.get()).map_err(invalid)?;
+                }
                 "until" => {
                     let invalid = |error| Refusal::parameter(format!("invalid until: {error}"));
                     body.until = serde_json::from_str(value.get()).map_err(invalid)?;

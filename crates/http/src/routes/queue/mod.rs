@@ -11,6 +11,7 @@ pub(super) mod options;
 pub(crate) mod produce;
 pub(crate) mod produce_batch;
 pub(crate) mod route;
+mod save_body;
 pub(crate) mod start;
 pub(crate) mod transaction;
 pub(crate) mod work;

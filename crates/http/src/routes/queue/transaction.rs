@@ -30,7 +30,7 @@ struct Transaction<'a> {
     #[serde(borrow)]
     #[schema(value_type = Vec<BatchMessage>, required = true, min_items = 1, max_items = 1000)]
     messages: Texts<'a>,
-    /// With one handle, the result of its job: any JSON value of up to 64 KiB.
+    /// With one handle, the result of its job: any JSON value of up to 1 MiB.
     #[serde(borrow)]
     #[schema(value_type = Option<Value>)]
     result: Option<&'a RawValue>,

@@ -16,7 +16,7 @@ use serde_json::value::RawValue;
 use utoipa::ToSchema;
 
 use super::ack::outcome_of;
-use super::ack_body::{Until, ack_with, ack_without_result};
+use super::ack_body::{Until, ack_with, ack_without_result, wake_of};
 use super::handle;
 use super::leased::{self, MESSAGES_MAX, PAYLOAD_BYTES_MAX, to_line};
 use super::worker::identify_worker;
@@ -52,7 +52,7 @@ struct WorkItem<'a> {
     topic: String,
     receipt_handle: String,
     action: LeaseAction,
-    /// For `ack`: any JSON value of up to 64 KiB.
+    /// For `ack`: any JSON value of up to 1 MiB.
     #[serde(borrow)]
     #[schema(value_type = Option<Value>)]
     result: Option<&'a RawValue>,
@@ -70,6 +70,9 @@ struct WorkItem<'a> {
     /// For `postpone`: ends the delay once all these jobs have ended or are unknown.
     #[schema(value_type = Option<Vec<String>>, min_items = 1, max_items = 1000)]
     until: Option<Until>,
+    /// For `postpone`: ends the delay at the job's next signal, or at once if one has come during this lease.
+    #[serde(default)]
+    on_signal: bool,
 }
 
 /// The same actions as those of an ack.
@@ -179,9 +182,14 @@ pub(crate) async fn work(node: Context, body: RawBody, Headers(headers): Headers
     }
 
     let mut parsed: Vec<_> = items.iter().map(WorkItem::to_change).collect();
-    for (item, change) in items.iter().zip(&mut parsed) {
-        if let (Some(Until(ids)), Some(delay_ms), Ok(change)) = (&item.until, item.delay_ms, change) {
-            change.kind = Box::pin(node.queue().wait_for(&node.caller, change.topic, delay_ms, ids)).await;
+    for (item, result) in items.iter().zip(&mut parsed) {
+        if let Some(wake) = wake_of(item.until.as_ref(), item.on_signal)
+            && let (Some(delay_ms), Ok(change)) = (item.delay_ms, &mut *result)
+        {
+            match Box::pin(node.queue().wait_for(&node.caller, change.topic, delay_ms, wake)).await {
+                Ok(kind) => change.kind = kind,
+                Err(failure) => *result = Err(failure.into()),
+            }
         }
     }
     let changes: Vec<_> = parsed.iter().flatten().cloned().collect();
@@ -192,12 +200,10 @@ pub(crate) async fn work(node: Context, body: RawBody, Headers(headers): Headers
     let result_of = |(item, change): (&WorkItem<'_>, Result<LeaseChange<'_>, Refusal>)| match change {
         Ok(LeaseChange { topic, receipt, kind, .. }) => {
             let (result, group) = (settlements.next().expect("each change has a result"), work.group_in(topic));
-            if let (Some(Until(ids)), &SettleKind::Postpone { delay_ms }, Ok(settlement)) =
-                (&item.until, &kind, &result)
-            {
+            if let (Some(Until(ids)), Ok(settlement)) = (&item.until, &result) {
                 node.api.queue.wake_after(
                     &node.caller,
-                    Postponed { topic, group, receipt, delay_ms },
+                    Postponed { topic, group, receipt, kind: &kind },
                     *settlement,
                     ids,
                 );
@@ -266,8 +272,8 @@ impl WorkItem<'_> {
             }
             (action, ..) => return Err(Refusal::parameter(action.usage())),
         };
-        if self.until.is_some() && !matches!(kind, SettleKind::Postpone { .. }) {
-            return Err(Refusal::parameter("only a postpone takes until"));
+        if (self.until.is_some() || self.on_signal) && !matches!(kind, SettleKind::Postpone { .. }) {
+            return Err(Refusal::parameter("only a postpone takes until or on_signal"));
         }
         let pause_ms = match kind {
             _ if !self.pause => 0,
@@ -284,7 +290,9 @@ impl LeaseAction {
             Self::Ack => "ack takes only a result or a result_error",
             Self::Nack => "nack takes only a reason, and a delay_ms of at most 12 hours",
             Self::Release => "release takes no further field",
-            Self::Postpone => "postpone needs a delay_ms of at most 100 years, and takes only pause and until besides",
+            Self::Postpone => {
+                "postpone needs a delay_ms of at most 100 years, and takes only pause, until and on_signal besides"
+            }
             Self::Dead => "dead takes only a reason",
             Self::Extend => "extend takes only a lease_ms, from 1 ms to 12 hours",
         }

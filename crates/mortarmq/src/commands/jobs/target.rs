@@ -32,6 +32,30 @@ pub(crate) struct Args {
     pub(super) rows: RowArgs,
 }
 
+/// The arguments of a command that takes one job, only by its id.
+#[derive(Debug, clap::Args)]
+pub(super) struct IdArgs {
+    /// The job's id
+    id: String,
+    /// Consumer group; without it, the topic's only group or `default`
+    #[arg(long, value_name = "NAME")]
+    group: Option<String>,
+    #[command(flatten)]
+    admin: AdminArgs,
+}
+
+impl IdArgs {
+    pub(super) fn target(&self) -> Result<Target<'_>, Failure> {
+        let group = self.group.as_deref().unwrap_or_default();
+        Ok(Target {
+            admin: Admin::new(&self.admin)?,
+            path: vec!["jobs".to_owned(), self.id.clone()],
+            topic: None,
+            group,
+        })
+    }
+}
+
 /// The last segment of a change's route, and its body.
 pub(super) struct Change {
     pub(super) verb: &'static str,
@@ -78,6 +102,13 @@ impl<'a> Target<'a> {
             None => self.admin.get(route),
         }
         .map_err(with_group_remedy)
+    }
+
+    /// Sends a request to a route below the job's own.
+    pub(super) fn send<T: DeserializeOwned>(&self, route: Route<'_>, method: Method<'_>) -> Result<T, Failure> {
+        let path = &[&self.path(None), route.path].concat();
+        let query = &[&[("group", self.group)], route.query].concat();
+        self.admin.send(Route { path, query }, method).map_err(with_group_remedy)
     }
 
     /// The job's saved value with this name, unless it has none, or the caller may not read it.

@@ -55,7 +55,11 @@ pub(super) fn add(
                 view.last_error = None;
                 view.started_at_ms = None;
             }
-            LedgerKind::Extended | LedgerKind::Rescheduled | LedgerKind::Postponed | LedgerKind::Saved => {}
+            LedgerKind::Extended
+            | LedgerKind::Rescheduled
+            | LedgerKind::Postponed
+            | LedgerKind::Saved
+            | LedgerKind::Signaled => {}
         }
     }
 

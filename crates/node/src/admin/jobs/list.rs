@@ -250,6 +250,7 @@ fn is_expiry_in_memory(stored: &PartitionState, own: &GroupPartition, seq: Seq) 
     let index = stored.facts();
     own.lease_of(seq).is_some()
         || own.source_of(seq).is_some()
+        || own.has_begun(seq)
         || index.scheduled_fact(seq).is_some()
         || index.fact(seq).is_some()
 }

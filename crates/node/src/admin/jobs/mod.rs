@@ -1,4 +1,4 @@
-//! The status of one job, the wait for its end, and its cancel and reschedule.
+//! The status of one job, the wait for its end, and its cancel, reschedule and signals.
 //!
 //! A response describes the job at one log position: that of the read index, or of the change. The ledger is read only for what the
 //! state does not know, so a job that has never run costs no disk read. Nor does a short one that has just ended.
@@ -7,8 +7,8 @@ pub(crate) mod cancels;
 mod dead;
 mod history;
 mod list;
+mod reads;
 mod recent;
-mod saved;
 mod view;
 mod waiters;
 
@@ -16,19 +16,20 @@ use mortarmq_admin_api::JobState;
 use mortarmq_calls::refusal::{failure, unknown_topic};
 use mortarmq_calls::{Failure, JobAddress, JobChange, JobPositions, JobResponse, JobSummary, QueryResponse};
 use mortarmq_delivery::{DropReason, JobState as DeliveryState, JobStatus};
-use mortarmq_shard::command::CancelTree;
+use mortarmq_shard::command::{CancelTree, SignalJob};
 use mortarmq_shard::{ChangeJob, Command, JobAction, JobCode, Outcome, Refusal, State};
 use mortarmq_types::{ClusterTime, GroupId, KeyHash, Partition, Seq};
 use mortarmq_wire::{ErrorCode, Subcode};
 
 pub(crate) use self::dead::DeadJobs;
 pub(crate) use self::list::{PendingList, maybe_canceled};
+pub(crate) use self::reads::PendingHistory;
 pub(crate) use self::recent::RecentEvents;
-pub(super) use self::saved::saved_response;
 pub(crate) use self::view::due_at_ms;
 pub(crate) use self::waiters::JobWaiters;
 use self::waiters::{Awaited, Waiter};
 use crate::admin::Admin;
+use crate::admin::changes::propose_change;
 use crate::admin::operations::unknown_group;
 use crate::admin::queries::{PEEK_MAX, Requester, check_message};
 use crate::api::envelope::key_and_size;
@@ -37,7 +38,7 @@ use crate::api::views::trace::message_id;
 use crate::base::{Base, Freshness};
 use crate::consume::Consumers;
 use crate::engine::Engine;
-use crate::history::{JobKey, StatusRead};
+use crate::history::{JobKey, Selection, StatusRead};
 use crate::write::waiter::{Change, Job, ProposedChange};
 
 /// A response that may lack the job's history.
@@ -220,13 +221,16 @@ impl Admin {
         Ok(())
     }
 
-    /// Runs the queries again whose jobs may have ended. Call it once the ledger events of the applied batches are queued.
+    /// Runs the queries again whose jobs may have ended, or have a new event. Call it once the ledger events of the applied batches are queued.
     pub(crate) fn serve_woken(&mut self, engine: &mut Engine, consumers: &Consumers) {
         while let Some((query_id, Waiter { address, awaited, .. })) = self.waiters.poll_woken() {
             let requester = Requester { query_id, position: engine.base.position(), freshness: Freshness::Confirmed };
             let result = match awaited {
                 Awaited::Status => self.query_job(engine, consumers, requester, &address, Timing::Woken),
                 Awaited::AnyOf(jobs) => self.query_ended_jobs(&mut engine.base, requester, &address, jobs, true),
+                Awaited::Event { after } => {
+                    self.read_history(engine, requester, &address, Selection::Events { after, waits: true })
+                }
             };
             if let Err(failure) = result {
                 engine.base.reply(query_id, Err(failure));
@@ -349,6 +353,19 @@ pub(crate) fn job_change(base: &Base, change: JobChange) -> Result<(Command, Cha
     };
     let has_never_run = cancels::has_never_run(state, &job, status.state);
     Ok((command, Change::Job(ProposedChange { job, action, attempts: status.attempts, has_never_run })))
+}
+
+/// Proposes a signal.
+pub(crate) fn signal(engine: &mut Engine, query: u64, address: &JobAddress, detail: String) -> Result<(), Failure> {
+    let base = &engine.base;
+    let job = Job::resolve(base.state(), address)?;
+    job.status(base.state(), base.time())?;
+    job.check_implied_group(base.state(), base.time())?;
+    engine.admit_signal(detail.len())?;
+
+    let Job { topic, group, partition, seq, .. } = job;
+    let signal = SignalJob { topic, group, partition, seq, detail: detail.into() };
+    propose_change(engine, query, (Command::SignalJob(signal.into()), Change::Other))
 }
 
 /// Whether a job is settled or has failed, so that the ledger knows more than the state.

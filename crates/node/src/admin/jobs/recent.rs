@@ -1,7 +1,7 @@
 //! The leader's latest ledger events, so that a caller who waits for a short job gets its result without a read from disk.
 //!
 //! # Invariants
-//! 1. After an event, all later ones of its message follow, except renewals and saves. A leader therefore starts without any, and forgets a
+//! 1. After an event, all later ones of its message follow, except renewals, saves and signals. A leader therefore starts without any, and forgets a
 //!    topic that leaves its shard.
 
 use std::collections::VecDeque;
@@ -20,7 +20,7 @@ pub(crate) struct RecentEvents {
 
 impl RecentEvents {
     pub(crate) fn add(&mut self, effect: &LedgerEffect) {
-        if matches!(effect.event.kind, LedgerKind::Extended | LedgerKind::Saved) {
+        if matches!(effect.event.kind, LedgerKind::Extended | LedgerKind::Saved | LedgerKind::Signaled) {
             return;
         }
 

@@ -1,18 +1,19 @@
-//! The queries that wait on the leader until a job has ended.
+//! The queries that wait on the leader until a job has ended, or has a new event.
 //!
-//! A waiter costs nothing until a commit may have ended one of its jobs. It is then woken, and its query runs again. Waits are not
+//! A waiter costs nothing until a commit may have changed its response. It is then woken, and its query runs again. Waits are not
 //! replicated: after a change of leader, each origin sends its queries again.
 //!
 //! # Invariants
-//! 1. `by_message` has exactly the jobs of the queries in `waiting`.
+//! 1. `by_message` has exactly the jobs of the queries in `waiting`, and `followers` counts those of them that wait for an event.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::{Range, RangeBounds};
 
-use mortarmq_calls::JobAddress;
+use mortarmq_calls::{EventId, JobAddress};
 use mortarmq_shard::effect::LedgerEffect;
 use mortarmq_types::{GroupId, Partition, Seq, TopicIncarnation};
 
+use crate::history::is_shown;
 use crate::write::waiter::Job;
 
 /// The waiting queries, by their ids.
@@ -20,6 +21,7 @@ use crate::write::waiter::Job;
 pub(crate) struct JobWaiters {
     waiting: BTreeMap<u64, Waiter>,
     by_message: BTreeSet<Key>,
+    followers: usize,
     woken: BTreeMap<u64, Waiter>,
 }
 
@@ -33,6 +35,16 @@ pub(super) struct Waiter {
     pub(super) awaited: Awaited,
     topic: TopicIncarnation,
     group: Option<GroupId>,
+    read: Read,
+}
+
+/// The read of a follower. It runs again only after that read, so that a slow pool gets no more than one from each.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Read {
+    None,
+    InFlight,
+    /// It is in flight, and may have missed an event.
+    Outdated,
 }
 
 /// What a query waits for.
@@ -42,12 +54,20 @@ pub(super) enum Awaited {
     Status,
     /// The end of any of these jobs, which have the topic and group of its address.
     AnyOf(Vec<(Partition, Seq)>),
+    /// The next event of the job at its address.
+    Event { after: Option<EventId> },
 }
 
 impl Waiter {
+    const fn is_follower(&self) -> bool {
+        matches!(self.awaited, Awaited::Event { .. })
+    }
+
     fn keys(&self, query: u64) -> Vec<Key> {
         match &self.awaited {
-            Awaited::Status => vec![(self.topic, self.address.partition, self.address.seq, query)],
+            Awaited::Status | Awaited::Event { .. } => {
+                vec![(self.topic, self.address.partition, self.address.seq, query)]
+            }
             Awaited::AnyOf(jobs) => jobs.iter().map(|(partition, seq)| (self.topic, *partition, *seq, query)).collect(),
         }
     }
@@ -64,22 +84,29 @@ impl JobWaiters {
     ) {
         // The name may pass to another topic during the wait.
         let address = JobAddress { incarnation: Some(job.topic), ..address.clone() };
-        let waiter = Waiter { address, awaited, topic: job.topic, group };
+        let read = if matches!(awaited, Awaited::Event { .. }) { Read::InFlight } else { Read::None };
+        let waiter = Waiter { address, awaited, topic: job.topic, group, read };
 
+        self.followers += usize::from(waiter.is_follower());
         self.by_message.extend(waiter.keys(query));
         assert!(self.waiting.insert(query, waiter).is_none(), "invariant 1: query {query} waits twice");
     }
 
-    /// Wakes the waiters of the messages that an event settles.
+    /// Wakes the waiters of the messages that an event settles, and the followers that it has something to show to.
     #[inline]
     pub(crate) fn note_event(&mut self, effect: &LedgerEffect) {
         let LedgerEffect { topic, partition, ref event } = *effect;
-        if self.by_message.is_empty() || !event.kind.is_end() {
+        if self.by_message.is_empty() {
             return;
         }
 
         let end = Seq::new(event.first_seq.get().saturating_add(event.count.into()));
-        self.wake_jobs(topic, partition, event.first_seq..end);
+        if event.kind.is_end() {
+            self.wake_jobs(topic, partition, event.first_seq..end);
+        } else if self.followers > 0 && is_shown(event) {
+            let keys = self.by_message.range((topic, partition, event.first_seq, 0)..(topic, partition, end, 0));
+            self.wake(keys.map(|(.., query)| *query).filter(|query| self.waiting[query].is_follower()).collect());
+        }
     }
 
     pub(super) fn wake_jobs(&mut self, topic: TopicIncarnation, partition: Partition, seqs: Range<Seq>) {
@@ -97,14 +124,22 @@ impl JobWaiters {
         self.wake(queries.collect());
     }
 
+    /// Notes that a follower's read has found nothing new.
+    pub(super) fn end_read(&mut self, query: u64) {
+        let Some(waiter) = self.waiting.get_mut(&query) else { return };
+        if std::mem::replace(&mut waiter.read, Read::None) == Read::Outdated {
+            self.wake([query].into());
+        }
+    }
+
     /// The next query to run again.
     pub(super) fn poll_woken(&mut self) -> Option<(u64, Waiter)> {
         self.woken.pop_first()
     }
 
-    pub(crate) fn forget(&mut self, query: u64) {
-        self.remove(query);
-        self.woken.remove(&query);
+    /// Returns whether the query was still waiting.
+    pub(crate) fn forget(&mut self, query: u64) -> bool {
+        self.remove(query).or_else(|| self.woken.remove(&query)).is_some()
     }
 
     /// Removes all queries, and returns their ids.
@@ -119,13 +154,19 @@ impl JobWaiters {
 
     fn wake(&mut self, queries: BTreeSet<u64>) {
         for query in queries {
-            let waiter = self.remove(query).expect("invariant 1: an indexed query waits");
-            self.woken.insert(query, waiter);
+            let waiter = self.waiting.get_mut(&query).expect("invariant 1: an indexed query waits");
+            if waiter.read == Read::None {
+                let waiter = self.remove(query);
+                self.woken.extend(waiter.map(|waiter| (query, waiter)));
+            } else {
+                waiter.read = Read::Outdated;
+            }
         }
     }
 
     fn remove(&mut self, query: u64) -> Option<Waiter> {
         let waiter = self.waiting.remove(&query)?;
+        self.followers -= usize::from(waiter.is_follower());
         for key in waiter.keys(query) {
             self.by_message.remove(&key);
         }

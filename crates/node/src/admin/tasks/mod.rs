@@ -189,7 +189,8 @@ impl Record {
             | LedgerKind::Redriven
             | LedgerKind::Replayed
             | LedgerKind::Postponed
-            | LedgerKind::Saved => {}
+            | LedgerKind::Saved
+            | LedgerKind::Signaled => {}
         }
     }
 

@@ -78,7 +78,10 @@ impl Jobs {
     }
 
     fn saved(&mut self, seq: u64) -> (usize, bool) {
-        let reply = self.rig.query(queries::Saved { job: address(seq), name: None, max_bytes: None }.into()).unwrap();
+        let reply = self
+            .rig
+            .query(queries::Saved { job: address(seq), name: None, max_bytes: None, before: None }.into())
+            .unwrap();
         let SavedValues { values, is_complete, .. } = reply.typed().result.unwrap();
         (values.len(), is_complete)
     }

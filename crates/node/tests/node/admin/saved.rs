@@ -48,7 +48,7 @@ impl Job {
     }
 
     fn saved(&mut self, name: Option<&str>) -> SavedValues {
-        let query = queries::Saved { job: address(), name: name.map(str::to_owned), max_bytes: None };
+        let query = queries::Saved { job: address(), name: name.map(str::to_owned), max_bytes: None, before: None };
         self.rig.query(query.into()).unwrap().typed().result.unwrap()
     }
 

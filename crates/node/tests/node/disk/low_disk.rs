@@ -49,7 +49,7 @@ fn is_acked(results: &[Result<Response, Failure>]) -> bool {
 }
 
 #[test]
-fn rule_8_low_disk_rejects_only_publishes_and_saves() {
+fn rule_8_low_disk_rejects_only_publishes_saves_and_signals() {
     let mut rig = rig();
     let topic = rig.declare("orders", 1).expect("no crash");
     request(&mut rig, publish(topic, 9, 1..11, b""));
@@ -62,6 +62,16 @@ fn rule_8_low_disk_rejects_only_publishes_and_saves() {
         assert!(failure.message.contains(remedy), "it says what to do: {}", failure.message);
     }
     request(&mut rig, subscribe(topic, "billing", 1, 70, 4));
+    let job = mortarmq_node::JobAddress {
+        topic: "orders".into(),
+        group: None,
+        partition: 0.into(),
+        seq: 1.into(),
+        incarnation: None,
+    };
+    let signal =
+        rig.admin(mortarmq_node::AdminOperation::Signal { job, detail: "go\n1".to_owned() }).expect("no crash");
+    assert_eq!(signal.result.unwrap_err().code, ErrorCode::StorageHighWatermark);
     let mut acked = 0;
     while acked < 10 {
         let deliveries = rig.take_deliveries();

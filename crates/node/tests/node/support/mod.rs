@@ -265,7 +265,7 @@ impl Rig {
             ReadJob::Index { .. } => self.index_reads += 1,
             ReadJob::Trace { .. }
             | ReadJob::Status(_)
-            | ReadJob::Saved(_)
+            | ReadJob::History(_)
             | ReadJob::Since { .. }
             | ReadJob::Keys { .. }
             | ReadJob::File { .. }
@@ -458,7 +458,7 @@ impl Rig {
             ReadJob::Index { topic, partition, from, max } => {
                 self.reader.read_index(topic, partition, from, max as usize).map_or_else(failed, ReadResult::Index)
             }
-            ReadJob::RebuiltIndex { .. } | ReadJob::Status(_) | ReadJob::Saved(_) | ReadJob::Keys { .. } => {
+            ReadJob::RebuiltIndex { .. } | ReadJob::Status(_) | ReadJob::History(_) | ReadJob::Keys { .. } => {
                 mortarmq_node::drive::read(&self.reader, &job)
             }
             ReadJob::Since { topic, ends, time } => {

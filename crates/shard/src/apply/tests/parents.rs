@@ -62,7 +62,7 @@ impl Family {
     /// Returns the command that would end the wait.
     fn wait(&mut self, delay_ms: u64) -> Command {
         let run = JobRun { topic: CHILDREN, partition: Partition::ZERO, first_seq: Seq::FIRST, count: 2 };
-        self.settle(SettleKind::Await { delay_ms, jobs: [run].into() });
+        self.settle(SettleKind::Await { delay_ms, jobs: [run].into(), on_signal: false });
 
         let parent = Parent { group: self.lease.group, partition: Partition::ZERO, seq: Seq::FIRST };
         Command::Wake(Wake { parent, delivery: self.lease.items[0].first_delivery })

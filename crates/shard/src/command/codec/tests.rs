@@ -468,6 +468,16 @@ fn compared_keys_keep_their_encoding() {
 }
 
 #[test]
+fn signal_keeps_its_encoding() {
+    let golden: &[u8] = b"\x4e\0\0\0\0\0\0\0\x07\0\x01g\0\x02\0\0\0\0\0\0\0\x03\0\0\0\x03a\n1";
+    let (group, detail) = ("g".to_owned(), "a\n1".into());
+    let signal = crate::command::SignalJob { topic: 7.into(), group, partition: 2.into(), seq: 3.into(), detail };
+
+    assert_eq!(super::decode(golden.into()), Ok(Command::SignalJob(signal.into())));
+    assert!((0..golden.len()).all(|end| super::decode(golden[..end].into()).is_err()));
+}
+
+#[test]
 fn cluster_id_keeps_its_encoding() {
     let commands = [Command::SetClusterId(*b"0123456789abcdef")];
     let bytes = batch_of(&commands);

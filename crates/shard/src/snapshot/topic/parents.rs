@@ -1,6 +1,6 @@
 //! The section of a snapshot (kind 30) that holds the [parents](crate::parents). It is absent if no topic has one.
 //!
-//! It has a count (8 bytes), and then for each such topic, by ascending id, that id (8) and five tables. A table has a count (8), and
+//! It has a count (8 bytes), and then for each such topic, by ascending id, that id (8) and six tables. A table has a count (8), and
 //! each of its rows starts with a parent: its group (8), partition (2) and sequence (8).
 //!
 //! | table | rest of a row | guards against |
@@ -10,11 +10,12 @@
 //! | steps | name (2 + n), run count (8), runs: topic (8), partition (2), first sequence (8), count (2) | a result that is lost early |
 //! | open cancels | stops running jobs (1), caller (2 + n) | children that outlive their parent's cancel |
 //! | stand-ins | nothing; the row names a child | a superseded job's work that is lost with the child |
+//! | signals | 0 awaited or 1 arrived (1), delivery (8) | a job that sleeps through its signal |
 
 use bytes::{BufMut, BytesMut};
 use mortarmq_types::{DeliveryId, GroupId, Partition, Seq, TopicIncarnation};
 
-use crate::parents::{CancelTerms, JobRun, Parent, Parents};
+use crate::parents::{CancelTerms, JobRun, Parent, Parents, SignalRace};
 use crate::snapshot::section::{self, Body, Reader, Section};
 use crate::snapshot::{SnapshotError, StateSnapshot};
 use crate::state::{State, Topic, topic_of};
@@ -85,6 +86,14 @@ fn put_tables(out: &mut BytesMut, parents: &Parents) {
 
     out.put_u64(parents.stand_ins.len() as u64);
     parents.stand_ins.keys().for_each(|child| put_parent(out, *child));
+
+    out.put_u64(parents.signals.len() as u64);
+    for (job, race) in &parents.signals {
+        let (SignalRace::Awaited(delivery) | SignalRace::Arrived(delivery)) = race;
+        put_parent(out, *job);
+        out.put_u8(matches!(race, SignalRace::Arrived(_)).into());
+        out.put_u64(delivery.get());
+    }
 }
 
 fn put_parent(out: &mut BytesMut, parent: Parent) {
@@ -114,6 +123,11 @@ fn take_tables(body: &mut Body, topic: &Topic) -> Result<Parents, SnapshotError>
     }
     for _ in 0..body.count("stand-ins", PARENT_BYTES)? {
         parents.stand_ins.insert(take_parent(body, topic)?, ());
+    }
+    for _ in 0..body.count("signals", PARENT_BYTES + 9)? {
+        let job = take_parent(body, topic)?;
+        let race = if body.u8()? == 0 { SignalRace::Awaited } else { SignalRace::Arrived };
+        parents.signals.insert(job, race(DeliveryId::new(body.u64()?)));
     }
     Ok(parents)
 }

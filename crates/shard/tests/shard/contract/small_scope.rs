@@ -343,7 +343,8 @@ impl Witness {
             | LedgerKind::Extended
             | LedgerKind::Rescheduled
             | LedgerKind::Postponed
-            | LedgerKind::Saved => return,
+            | LedgerKind::Saved
+            | LedgerKind::Signaled => return,
         };
         if self.live(seq).map(|seen| seen.id) != Some(id) {
             self.broken.insert("P6 settled is final");

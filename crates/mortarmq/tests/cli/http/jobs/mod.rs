@@ -3,12 +3,14 @@
 mod children;
 mod commands;
 pub(crate) mod declarations;
+mod events;
 mod failover;
 mod ids;
 mod lists;
 mod results;
 mod running;
 mod saved;
+mod signals;
 mod statuses;
 mod steps;
 mod tasks;

@@ -60,9 +60,9 @@ fn invalid_result_settles_nothing() {
     let (_node, mail) = queue(json!({}));
     let job = enqueue(&mail);
     let message = mail.take("");
-    let large = "x".repeat(65_535);
+    let large = "x".repeat((1 << 20) - 1);
 
-    ack_with(&mail, &message, &json!({"result": large}).to_string()).expect_refused(413, "65537 bytes");
+    ack_with(&mail, &message, &json!({"result": large}).to_string()).expect_refused(413, "1048577 bytes");
     for body in [
         r#"{"result": oops}"#,
         r#"{"results": [1]}"#,

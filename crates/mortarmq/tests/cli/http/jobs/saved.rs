@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 use super::steps::{save, saved, send_save};
 use super::{enqueue, queue, status, trace};
 use crate::http::LONG;
-use crate::http::client::{Topic, assert_fields};
+use crate::http::client::{Topic, assert_fields, handle};
 use crate::support::{Cluster, wait_for};
 
 #[track_caller]
@@ -78,17 +78,50 @@ fn max_bytes_selects_the_newest_values() {
 }
 
 #[test]
+#[ignore = "slow"]
+fn values_beyond_one_response_are_read_in_pages() {
+    let (_node, mail) = queue(json!({}));
+    let job = enqueue(&mail);
+    let message = mail.take("lease_ms=600000");
+    let start = json!({"receipt_handle": handle(&message), "name": "child", "topic": "mail", "number": 1, "messages": [{"payload": 1}]});
+    mail.post("/start", start.to_string()).expect(202);
+    for number in 0..24 {
+        save(&mail, &message, json!({format!("{number:02}"): "x".repeat(1 << 20)})).expect(204);
+    }
+    mail.get("/jobs/0/0/saved").expect_refused(413, "in pages");
+
+    let mut names = Vec::new();
+    let mut page = read(&mail, "max_bytes=8MiB");
+    while let Some(before) = page["before"].as_u64() {
+        names.extend(page["values"].as_object().unwrap().keys().cloned());
+        page = read(&mail, &format!("max_bytes=8MiB&before={before}"));
+    }
+    names.extend(page["values"].as_object().unwrap().keys().cloned());
+    names.sort();
+    assert_eq!(names, Vec::from_iter((0..24).map(|number| format!("{number:02}")).chain(["child".to_owned()])));
+
+    let too_small = read(&mail, "max_bytes=1");
+    assert_eq!(
+        read(&mail, &format!("max_bytes=1&before={}", too_small["before"]))["values"].as_object().unwrap().len(),
+        1
+    );
+
+    let canceled = mail.api.post(&format!("{job}/cancel"), json!({"running": true})).expect(200).json();
+    assert_eq!(canceled["children"], json!({"canceled": 1, "left": 0}), "a cancel reads the oldest page too");
+}
+
+#[test]
 fn pages_and_drops_have_limits() {
     let (_node, mail) = queue(json!({}));
     enqueue(&mail);
     let message = mail.take("");
-    let largest = json!("x".repeat((512 << 10) - 2));
+    let largest = json!("x".repeat((1088 << 10) - 2));
 
     for (body, code, cause) in [
         (json!({"values": {}, "pages": {}, "drop": []}), 400, "values required"),
         (json!({"values": {"a": 1}, "drop": vec!["b"; 1000]}), 400, "1 to 1000"),
         (json!({"values": {"a": 1}, "drop": [""]}), 400, "invalid name"),
-        (json!({"values": {"a": 1}, "pages": {"b": [largest]}}), 413, "the limit is 524288"),
+        (json!({"values": {"a": 1}, "pages": {"b": [largest]}}), 413, "the limit is 1114112"),
     ] {
         send_save(&mail, &message, &body).expect_refused(code, cause);
     }
@@ -117,10 +150,10 @@ fn job_may_have_100_000_names_and_more_are_read_by_name() {
     assert_eq!(all["values"].as_object().unwrap().len(), 100_000);
     assert_fields(&all, json!({"names": 100_000, "bytes": 16_700_000}));
 
-    save_thousands(100..140);
+    save_thousands(100..190);
     send_save(&mail, &message, &json!({"drop": ["000001"]})).expect(204);
     mail.get("/jobs/0/0/saved?max_bytes=1").expect_refused(413, "too many names");
-    for (name, count) in [("000000", 1), ("000001", 0), ("139999", 1)] {
+    for (name, count) in [("000000", 1), ("000001", 0), ("189999", 1)] {
         assert_eq!(read(&mail, &format!("name={name}"))["values"].as_object().unwrap().len(), count, "{name}");
     }
 }

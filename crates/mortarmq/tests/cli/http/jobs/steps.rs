@@ -159,7 +159,7 @@ fn invalid_save_stores_nothing() {
     let (_node, mail) = queue(json!({}));
     let job = enqueue(&mail);
     let message = mail.take("");
-    let largest = json!("x".repeat((64 << 10) - 2));
+    let [largest, result] = [1088 << 10, 1 << 20].map(|bytes: usize| json!("x".repeat(bytes - 2)));
 
     for (values, code, cause) in [
         (json!({}), 400, "values required"),
@@ -167,7 +167,7 @@ fn invalid_save_stores_nothing() {
         (json!({"a": 1, "": 1}), 400, "invalid name"),
         (json!({"a\nb": 1}), 400, "invalid name"),
         (json!({"n".repeat(201): 1}), 400, "invalid name"),
-        (json!({"a": 1, "b": [largest]}), 413, "65538 bytes"),
+        (json!({"a": 1, "b": [largest]}), 413, "1114114 bytes"),
         ((0..1001).map(|name| (name.to_string(), 1)).collect(), 400, "limit is 1000"),
     ] {
         save(&mail, &message, values).expect_refused(code, cause);
@@ -177,9 +177,9 @@ fn invalid_save_stores_nothing() {
     assert_eq!(saved(&mail, &job), json!({}));
 
     save(&mail, &message, json!({"n".repeat(200): largest})).expect(204);
-    ack_with(&mail, &message, &json!({"result": largest}).to_string()).expect(204);
+    ack_with(&mail, &message, &json!({"result": result}).to_string()).expect(204);
     assert_eq!(saved(&mail, &job), json!({"n".repeat(200): largest}));
-    assert_eq!(status(&mail, 0)["result"], largest);
+    assert_eq!(status(&mail, 0)["result"], result);
 }
 
 #[test]

@@ -5,6 +5,7 @@ mod begun;
 mod fairness;
 mod lifetime;
 mod second_group;
+mod signals;
 mod uniqueness;
 
 use std::collections::{BTreeMap, BTreeSet};

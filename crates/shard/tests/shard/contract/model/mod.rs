@@ -461,6 +461,7 @@ impl Model {
             | Command::RedriveFromStep(_)
             | Command::Declare(_)
             | Command::Wake(_)
+            | Command::SignalJob(_)
             | Command::PurgeTopic { .. }
             | Command::CancelTree(_)
             | Command::CloseCancel(_) => too_new(),

@@ -331,6 +331,7 @@ impl Task {
             }
             LedgerKind::Extended
             | LedgerKind::Saved
+            | LedgerKind::Signaled
             | LedgerKind::Postponed
             | LedgerKind::Rescheduled
             | LedgerKind::Replayed => {}
