@@ -71,6 +71,35 @@ fn superseded_job_is_followed_to_the_one_that_runs() {
 }
 
 #[test]
+#[ignore = "slow"]
+fn chain_too_long_for_one_request_is_continued_by_its_repeats() {
+    let (_node, mail) = queue(json!({"preset": "jobs"}));
+    let follow = |id: &Value, wait_ms: Option<u64>| {
+        let body = json!({"ids": [id], "wait_ms": wait_ms, "follow": true});
+        mail.api.post("/v1/jobs/status", body).expect(200).json()["results"][0].take()
+    };
+
+    // The chains double until one takes longer than this machine can follow in one request.
+    for (round, batches) in [2, 4, 8, 16, 32, 64, 128].into_iter().enumerate() {
+        let message = json!({"payload": 0, "key": round.to_string(), "headers": {"mortarmq-unique": "mail"}});
+        let publish = |_| mail.produce_batch(vec![message.clone(); 1000]).expect(202).json()["messages"].take();
+        let published = Vec::from_iter((0..batches).map(publish));
+        let (first, last) = (&published[0][0]["id"], &published[batches - 1][999]["id"]);
+        wait_for(LONG, || (mail.get("/groups/default").json()["depth"] == round + 1).then_some(()));
+
+        let result = follow(first, None);
+        if result["status"] == 429 {
+            assert_fields(&result, json!({"code": "RATE_LIMITED", "job": null}));
+            assert_eq!(follow(first, Some(0))["status"], 202);
+            let found = wait_for(LONG, || Some(follow(first, None)).filter(|result| result["status"] != 429));
+            return assert_fields(&found["job"], json!({"id": last, "state_name": "pending"}));
+        }
+        assert_eq!(result["job"]["id"], *last);
+    }
+    panic!("no chain has outlasted a request");
+}
+
+#[test]
 fn wait_ends_with_the_first_job_of_any_topic() {
     let (_node, mail) = queue(json!({}));
     let report = mail.api.create("report", json!({"partitions": 1}));
