@@ -63,6 +63,16 @@ def test_signal_output_and_store(tasks, configure, signals, unsent, tmp_path, bl
     assert [it.value for it in job.events() if it.type == "output"] == ["xxxxx"]
 
 
+def test_schema_refuses_the_row_of_stored_arguments(tasks, configure, unsent, tmp_path):
+    queues = configure(store=DirectoryStore(tmp_path))
+    queues.client.create_topic("django.default", preset="jobs", max_priority=200, schema={"type": "object"})
+    with transaction.atomic():
+        tasks.divide.enqueue(1)
+        tasks.divide.enqueue("x" * 100_000)
+    until(lambda: ["has a schema" in (row.error or "") for row in unsent()] == [True])
+    assert len(queues.client.peek("django.default")) == 1
+
+
 def test_failure(tasks, queues):
     result = tasks.divide.enqueue(1, 0)
     queues.drain(raise_errors=False)
