@@ -13,17 +13,22 @@ from test_jobs import HOUR_MS, block, press
 from test_topics import fact
 
 
-def start(node, task="album"):
+def start(node, payload=None):
     """Starts a job, and returns its id and a function that settles it."""
-    create(node, task, preset="jobs", lease_ms=HOUR_MS)
-    (job,) = publish(node, task, [{"payload": {"album": 7}}])
-    (handle,) = consume(node, task)
+    create(node, "album", preset="jobs", lease_ms=HOUR_MS)
+    (job,) = publish(node, "album", [{"payload": payload or {"album": 7}}])
+    return job, lease(node)
+
+
+def lease(node):
+    """Starts the job's next run, and returns a function that settles it."""
+    (handle,) = consume(node, "album")
 
     def send(action, body, **query):
-        target = f"/v1/topics/{task}/ack?{urlencode({'receipt_handle': handle, 'settle': action} | query)}"
-        node.http("POST", target, body, {"Content-Type": "application/json"})
+        query |= {"receipt_handle": handle} | ({} if action == "ack" else {"settle": action})
+        node.http("POST", f"/v1/topics/album/ack?{urlencode(query)}", body, {"Content-Type": "application/json"})
 
-    return job, send
+    return send
 
 
 def start_parent(node, count):
@@ -60,6 +65,7 @@ def test_steps_are_shown_exactly_in_order_and_as_text(page, node):
         "resized": {"$step": "wait", "outcomes": [{"value": 1}, {"error": {"state": "dead"}}]},
         "malformed": {"$step": "sleep", "until_ms": 10**30},
         "$deadline": 1,
+        "$chat/$order": 1,
     }
     for name, value in values.items():
         send("save", {"values": {name: value}})
@@ -80,12 +86,44 @@ def test_steps_are_shown_exactly_in_order_and_as_text(page, node):
     )
     expect(rows(page, "Steps")).to_have_count(7)
     expect(page.locator("main img")).to_have_count(0)
-    expect(page.locator(".timeline strong")).to_have_text(["Enqueued", "Started", "Saved 8 times"])
+    expect(page.locator(".timeline strong")).to_have_text(["Enqueued", "Started", "Saved 9 times"])
 
     send("save", {"values": {f"page-{number}": "x" * 500 for number in range(1000)}})
     expect(page.get_by_text("The last 100 of 1,007")).to_be_visible()
     page.set_viewport_size({"width": 320, "height": 800})
     assert findings(page) == []
+
+    press(page, "Older")
+    expect(page.get_by_text("808\u2013907 of 1,007")).to_be_visible()
+    expect(rows(page, "Steps").last).to_contain_text("page-899")
+    press(page, "Newer")
+    expect(rows(page, "Steps").last).to_contain_text("page-999")
+
+
+def test_a_dead_job_is_retried_from_a_step(page, node):
+    job, send = start(node)
+    for name in ["download", MARKUP, "$chat/answer", *(f"tool-{number}" for number in range(10))]:
+        send("save", {"values": {name: 1}})
+    page.goto(f"{node.console}#/jobs/{job}")
+    expect(rows(page, "Steps")).to_have_count(13)
+    expect(page.get_by_role("button", name="Retry from here")).to_have_count(0)
+
+    send("dead", b"", reason="wrong value")
+    page.set_viewport_size({"width": 320, "height": 800})
+    button = rows(page, "Steps").nth(1).get_by_role("button", name="Retry from here")
+    expect(button).to_be_visible()
+    assert findings(page) == []
+    button.click()
+    repeated = page.get_by_role("dialog").get_by_role("listitem")
+    expect(repeated).to_have_text([MARKUP, "$chat/answer", *(f"tool-{n}" for n in range(8)), "and 2 later steps"])
+    assert findings(page) == []
+
+    # The second half of a double click confirms nothing.
+    page.get_by_role("button", name="Discard and retry").dispatch_event("click", {"detail": 2})
+    assert states(node, [job]) == ["dead"]
+    press(page, "Discard and retry")
+    expect(fact(page, "State")).to_have_text("pending")
+    expect(rows(page, "Steps")).to_have_text(["download1"])
 
 
 def test_progress_follows_the_job_until_it_sleeps(page, node):

@@ -69,6 +69,8 @@ export function openDialog(title, ...content) {
 export function changeDialog(title, fields, verb, submit) {
   const close = closeButton("Close");
   const confirm = submitButton(verb);
+  // The second half of the double click that opened the dialog can land on this button.
+  confirm.onclick = ({ detail }) => detail <= 1;
 
   const run = async () => {
     const result = await submit().finally(refresh);

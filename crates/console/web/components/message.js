@@ -6,6 +6,7 @@ import { h, update } from "../lib/dom.js";
 import { count, dateTime, readable, size } from "../lib/format.js";
 import { nameText } from "../lib/names.js";
 import { nameLabel } from "./names.js";
+import { LINES_MAX, shownPart, storedView } from "./values.js";
 import { badge, button, card, code, copyButton, muted, table, userText, wideFacts } from "./widgets.js";
 
 /** @import { AmqpProperties } from "../lib/amqp-properties.js" */
@@ -15,9 +16,6 @@ import { badge, button, card, code, copyButton, muted, table, userText, wideFact
 
 /** The most of a payload that a page shows. */
 export const SHOWN_BYTES = 256 * 1024;
-/** Laying out more than this blocks the tab. Indenting, escaping and hex multiply the size of a payload. */
-const CHARACTERS_MAX = 300_000;
-export const LINES_MAX = 10_000;
 /** Holds the stored name of the exchange that a message was published to. */
 const EXCHANGE_HEADER = "mortarmq-exchange";
 
@@ -124,11 +122,15 @@ function payloadCard({ payload, payload_bytes }, title) {
     update(choices, buttons);
 
     const whole = readable(shown);
-    content.textContent = whole.slice(0, CHARACTERS_MAX).split("\n", LINES_MAX).join("\n");
+    content.textContent = shownPart(whole);
     overflow.hidden = content.textContent === whole;
     content.classList.toggle("wrap", format !== "Hex");
   };
   show(formats.JSON ? "JSON" : isValid ? "Text" : "Hex");
   const note = `These are the first ${count(bytes.length)} of ${count(payload_bytes)} bytes.`;
-  return card(title, [content, overflow, isCut && muted(note)], [choices, copyButton(() => shown)]);
+  return card(
+    title,
+    [json && storedView(text), content, overflow, isCut && muted(note)],
+    [choices, copyButton(() => shown)],
+  );
 }

@@ -99,6 +99,8 @@ function list(subject, events) {
     const isPostponement =
       event.cause === "released" && event.stage === "lease_ended" && events[index + 1]?.stage === "postponed";
     if (subject.isTask && (event.stage === "extended" || isPostponement)) continue;
+    // A signal wakes its job by rescheduling it.
+    if (event.stage === "rescheduled" && events[index - 1]?.stage === "signaled") continue;
 
     const repeats = REPEATING.includes(event.stage) && runs.at(-1)?.event.stage === event.stage;
     runs.push({ event, times: 1 + ((repeats && runs.pop()?.times) || 0) });
@@ -136,6 +138,7 @@ function item(subject, event, times) {
 /** @type {(subject: Subject, event: TraceEvent, times: number) => Child} */
 function remark({ isTask }, { stage, attempt, delivery_id, detail }, times) {
   if (stage === "saved") return detail && [times > 1 && "The last: ", userText(detail)];
+  if (stage === "signaled") return detail && userText(detail);
   if (stage !== "leased") return !(isTask && stage in TASK_EVENTS) && detail;
 
   const delivery = isTask ? [] : [`delivery ${count(delivery_id ?? 0)}`, detail];
@@ -171,6 +174,7 @@ function describe({ stage, cause }) {
     dead: [`Became a dead letter: ${reason}`, "bad"],
     dropped: [reason ? `Dropped: ${reason}` : "Dropped", "plain"],
     copied: ["Copied", "good"],
+    signaled: ["Received a signal", "info"],
   };
   return stages[stage] ?? [capitalized(words(stage)), "plain"];
 }

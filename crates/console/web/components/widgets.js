@@ -161,9 +161,13 @@ export function foldedText(text) {
 /** JSON text on one line, which opens to its indented form if it is long or has a summary. @type {(json: string, summary?: string) => HTMLElement} */
 export function foldedJson(json, summary) {
   if (!summary && json.length <= JSON_LINE_MAX) return h("p", {}, userText(json));
-  const line = summary ?? userText(`${[...json.slice(0, 2 * JSON_LINE_MAX)].slice(0, JSON_LINE_MAX).join("")}…`);
+  const line = summary ?? jsonStart(json);
   return h("details", {}, h("summary", {}, line), userBlock(indentJson(json, JSON_LINES_MAX) ?? json));
 }
+
+/** The beginning of a long JSON text. @type {(json: string) => HTMLElement} */
+export const jsonStart = (json) =>
+  userText(`${[...json.slice(0, 2 * JSON_LINE_MAX)].slice(0, JSON_LINE_MAX).join("")}…`);
 const JSON_LINE_MAX = 100;
 const JSON_LINES_MAX = 1000;
 

@@ -15,7 +15,7 @@ import { FINAL, hasEnded } from "./states.js";
 /** @import { Child } from "../lib/dom.js" */
 /** @import { Reader } from "../lib/live.js" */
 /** @import { Job } from "./status.js" */
-/** @import { Saved } from "./steps.js" */
+/** @import { Saved } from "./saved.js" */
 
 /**
  * @typedef {object} Children

@@ -1,13 +1,12 @@
 // A job's status in one group: what it does or waits for, the buttons that fit, its result or error, and its steps.
 
-import { LINES_MAX } from "../components/message.js";
 import { RECREATED, settleButton } from "../components/settle.js";
+import { indented, longBlock, storedView, unwrapped } from "../components/values.js";
 import { messageLink, waitReasons } from "../components/waiting.js";
-import { card, copyableCard, copyableId, muted, userBlock, wideFacts } from "../components/widgets.js";
+import { card, copyableCard, copyableId, muted, userBlock, userText, wideFacts } from "../components/widgets.js";
 import { leaseHolder } from "../components/workers.js";
 import { ApiError, jobIdPath, loadTopic } from "../lib/api.js";
-import { indentJson } from "../lib/bytes.js";
-import { h } from "../lib/dom.js";
+import { h, update } from "../lib/dom.js";
 import { capitalized, count, dateTime, duration, plural, position, words } from "../lib/format.js";
 import { live } from "../lib/live.js";
 import { isDeadLetterTopic, topicUrl } from "../lib/urls.js";
@@ -23,19 +22,25 @@ import {
 } from "./actions.js";
 import { childrenCard, childrenLoader, hasUnfinished } from "./children.js";
 import { limitsButton, resumeButton } from "./limits.js";
+import { jobOutput } from "./output.js";
+import { progressView } from "./progress.js";
+import { savedLoader, sleepEnd } from "./saved.js";
+import { awaitedSignal, loadSignals, signalButton, signalsCard } from "./signals.js";
 import { startWorkerButton } from "./start-worker.js";
 import { stateBadge } from "./states.js";
-import { loadSaved, progressView, sleepEnd, stepsCard } from "./steps.js";
+import { StepPager, stepsCard } from "./steps.js";
 
 /** @import { Child } from "../lib/dom.js" */
 /** @import { Reader } from "../lib/live.js" */
 /** @import { JobStatus, TopicView, WaitView } from "#api" */
 /** @import { Target } from "./actions.js" */
 /** @import { Children } from "./children.js" */
-/** @import { Saved } from "./steps.js" */
+/** @import { Saved, SignalWait } from "./saved.js" */
+/** @import { Signals } from "./signals.js" */
+/** @import { StepList } from "./steps.js" */
 
 /** @typedef {Omit<JobStatus, "result"> & { result?: string }} Job `result` is JSON text. */
-/** @typedef {{ jobId: Job["id"], isTask: boolean, saved: Saved, family: Children }} Extras */
+/** @typedef {{ jobId: Job["id"], isTask: boolean, saved: Saved, list: StepList, signals: Signals, family: Children }} Extras */
 /** @typedef {Omit<Job, "id"> & Pick<TopicView, "id" | "max_priority"> & Extras} Status `id` is the topic's. */
 
 /** For a job without a reason to wait. @type {Record<string, string>} */
@@ -60,8 +65,10 @@ const TASK_REASONS = {
 const SUPERSEDED =
   "A later job with the same key has replaced this one. A copy of it would replace that job, if it still waits.";
 
-/** @type {(signal: AbortSignal, target: Target) => HTMLElement} */
+/** @type {(signal: AbortSignal, target: Target) => Child} */
 export function jobStatus(signal, target) {
+  const loadSaved = savedLoader();
+  const pager = new StepPager();
   const loadChildren = childrenLoader();
   /** @type {(reader: Reader) => Promise<Status>} */
   const load = async (reader) => {
@@ -75,16 +82,40 @@ export function jobStatus(signal, target) {
     const [job, { id, max_priority }] = responses;
     if (id !== target.id) throw new ApiError(RECREATED, 409);
 
-    const saved = await loadSaved(reader, { ...target, jobId: job.id });
-    const family = await loadChildren(reader, saved);
-    return { ...job, id, jobId: job.id, max_priority, isTask: target.isTask, saved, family };
+    const address = { ...target, jobId: job.id };
+    const [saved, signals] = await Promise.all([loadSaved(reader, address), loadSignals(reader, address)]);
+    const [family, list] = await Promise.all([loadChildren(reader, saved), pager.load(reader, address, saved)]);
+    return { ...job, id, jobId: job.id, max_priority, isTask: target.isTask, saved, list, signals, family };
   };
-  return live(signal, load, view, { isCostly: true });
+
+  // The output refreshes by itself, between the status and these lists.
+  const lists = h("div", { class: "contents" });
+  /** @type {(error: unknown) => never} */
+  const hideLists = (error) => {
+    if (!(error instanceof ApiError && error.isTemporary)) update(lists);
+    throw error;
+  };
+  /** @type {(job: Status) => Child} */
+  const show = (job) => {
+    update(
+      lists,
+      slot("children", childrenCard(job.family)),
+      slot("signals", signalsCard(job, job.signals)),
+      slot("steps", stepsCard(job, job.list)),
+    );
+    return view(job);
+  };
+  const status = live(signal, (reader) => load(reader).catch(hideLists), show, { isCostly: true });
+  return [status, jobOutput(signal, target), lists];
 }
+
+/** A card that appears must not take the place of another, whose values the user may have opened. @type {(key: string, card: Child) => Child} */
+const slot = (key, card) => h("div", { class: "contents", "data-key": key }, card);
 
 /** @type {(job: Status) => Child} */
 function view(job) {
-  const { state_name: state, waiting, last_error, saved, family } = job;
+  const { state_name: state, waiting, last_error, saved } = job;
+  const wait = awaitedSignal(job);
   // A button must not change its meaning while it has the focus.
   const key = String([
     state,
@@ -92,34 +123,50 @@ function view(job) {
     waiting?.sequence,
     waiting?.member,
     isSuspended(job),
-    hasUnfinished(family),
+    mayHaveChildren(job),
+    wait?.signal,
   ]);
-  const buttons = h("div", { class: "row", "data-key": key }, waiting && remedy(job, waiting), actions(job));
+  const buttons = h(
+    "div",
+    { class: "row", "data-key": key },
+    wait && signalButton(job, wait.signal),
+    waiting && remedy(job, waiting),
+    actions(job),
+  );
 
   const title = h("span", { class: "headline" }, headline(job));
-  /** A card that appears must not take the place of another, whose values the user may have opened. @type {(key: string, card: Child) => Child} */
-  const slot = (key, card) => h("div", { class: "contents", "data-key": key }, card);
   return [
     card(title, [figures(job), progressView(saved), explanation(job), buttons]),
     slot("result", state === "done" && resultCard(job)),
     slot("error", last_error != null && textCard("Last error", last_error)),
-    slot("children", childrenCard(family)),
-    slot("steps", stepsCard(saved)),
   ];
 }
 
-/** Whether the job sleeps or waits for others. Running it now would change nothing. @type {(job: Status) => boolean} */
+/** Whether the job sleeps, or waits for others or a signal. Running it now would change nothing. @type {(job: Status) => boolean} */
 const isSuspended = (job) =>
-  job.state_name === "delayed" && (job.family.outstanding > 0 || sleepEnd(job.saved) !== undefined);
+  job.state_name === "delayed" &&
+  (job.family.outstanding > 0 || sleepEnd(job.saved) !== undefined || signalWait(job) !== undefined);
 
-/** @type {(job: Status) => string} */
+/** The wait for a signal that delays the job. @type {(job: Status) => SignalWait | undefined} */
+function signalWait(job) {
+  const wait = awaitedSignal(job);
+  return job.state_name === "delayed" && (wait?.until ?? Infinity) > Date.now() ? wait : undefined;
+}
+
+/** Steps beyond the newest page may have started some. @type {(job: Status) => boolean} */
+const mayHaveChildren = ({ saved, family }) =>
+  saved.before !== undefined || (saved.children.length > 0 && hasUnfinished(family));
+
+/** @type {(job: Status) => Child} */
 function headline(job) {
   const { due_in_ms, running_ms, started_at_ms, ended_at_ms, attempts, saved, family } = job;
   const name = job.state_name;
   const wake = sleepEnd(saved);
+  const wait = signalWait(job);
 
   if (name === "delayed" && family.outstanding > 0)
     return `Waiting for ${count(family.outstanding)} of ${plural(family.awaited, "job")}`;
+  if (wait) return ["Waiting for the signal ", userText(wait.signal)];
   if (name === "delayed" && wake !== undefined) return `Sleeping for another ${duration(wake - Date.now())}`;
   if (name === "delayed" && due_in_ms != null) return `Delayed for another ${duration(due_in_ms)}`;
   if (name === "retrying" && due_in_ms != null) return `Retrying in ${duration(due_in_ms)}`;
@@ -135,6 +182,7 @@ function headline(job) {
 function figures(job) {
   const { topic, group, jobId, isTask, state_name: state, waiting, due_at_ms, cause, superseded_by } = job;
   const holder = state === "running" && leaseHolder(job.worker, waiting?.member, isTask);
+  const timeout = signalWait(job)?.until;
   return wideFacts(
     ["State", stateBadge(job)],
     !(isTask && group === "default") && ["Group", h("a", { href: topicUrl(topic, "groups", group) }, group)],
@@ -144,6 +192,7 @@ function figures(job) {
       messageLink(topic, superseded_by.partition, superseded_by.sequence, group),
     ],
     due_at_ms != null && !isSuspended(job) && ["Due", dateTime(due_at_ms)],
+    timeout !== undefined && ["Times out", dateTime(timeout)],
     job.started_at_ms != null && state === "running" && ["Started", dateTime(job.started_at_ms)],
     job.ended_at_ms != null && ["Ended", dateTime(job.ended_at_ms)],
     !(isTask && job.attempts === 0) && ["Attempts", count(job.attempts)],
@@ -156,6 +205,8 @@ function figures(job) {
 function explanation(job) {
   const { topic, group, isTask, partition, sequence, waiting, cause } = job;
   if (!waiting) return h("p", {}, cause === "superseded" ? SUPERSEDED : MEANINGS[job.state_name]);
+  if (signalWait(job))
+    return h("p", {}, "It takes no worker's slot in the meantime, and continues when the signal arrives.");
   if (isSuspended(job)) return h("p", {}, "It takes no worker's slot in the meantime, and continues by itself.");
   if (isTask && waiting.reason in TASK_REASONS) return h("p", {}, TASK_REASONS[waiting.reason]);
 
@@ -172,16 +223,17 @@ function resultCard({ result, result_error }) {
   if (result === undefined)
     return card("Result", muted("Reading a result needs the read grant, or the produce grant and the job's id."));
   if (result === "null") return card("Result", muted("The worker returned no result."));
-  return textCard("Result", indentJson(result, LINES_MAX) ?? result);
+  const stored = storedView(result);
+  return stored ? card("Result", stored) : textCard("Result", indented(unwrapped(result)));
 }
 
 /** @type {(title: string, text: string) => HTMLElement} */
-const textCard = (title, text) => copyableCard(title, text, userBlock(text));
+const textCard = (title, text) => copyableCard(title, text, longBlock(text));
 
 /** @type {(job: Status) => Child} */
 function actions(job) {
   const { topic, id, state_name: state, dead_letter } = job;
-  const hasChildren = job.saved.children.length > 0 && hasUnfinished(job.family);
+  const hasChildren = mayHaveChildren(job);
   const cancel = cancelButton(job, { isRunning: state === "running", hasChildren });
 
   if (state === "running" || state === "unreadable" || isSuspended(job)) return cancel;

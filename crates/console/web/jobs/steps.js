@@ -1,150 +1,131 @@
-// What a job has saved: its progress, its steps with their values, and the ids of its children.
+// The list of a job's steps with their values, a page at a time.
 
-import { bar } from "../components/balance.js";
-import { card, foldedJson, muted, table, userText } from "../components/widgets.js";
-import { ApiError, jobIdPath } from "../lib/api.js";
+import { valueView } from "../components/values.js";
+import { button, card, muted, table, userText } from "../components/widgets.js";
 import { memberSources } from "../lib/bytes.js";
 import { h } from "../lib/dom.js";
-import { count, dateTime, plural, readable } from "../lib/format.js";
-import { may } from "../lib/session.js";
+import { count, dateTime, plural, size } from "../lib/format.js";
+import { refresh } from "../lib/live.js";
+import { retryFromButton } from "./retry-from.js";
+import { deadlineOf, fieldsOf, idsIn, pageLoader, signalWaitOf, unreadable } from "./saved.js";
 
 /** @import { Child } from "../lib/dom.js" */
 /** @import { Reader } from "../lib/live.js" */
+/** @import { Target } from "./actions.js" */
+/** @import { Address, Page, SignalWait, Step } from "./saved.js" */
 
-/** @typedef {{ name: string, json: string, kind: string, fields: Record<string, unknown> }} Step */
+/** @typedef {{ before?: number, skipped: number }} Cursor A page of the API, and how many of its newest steps to skip. */
 
 /**
- * @typedef {object} Saved
- * @property {Step[]} steps In the order in which they were last saved.
- * @property {string} [progress] JSON text.
- * @property {string[]} awaited The ids of the jobs that it waits for now.
- * @property {string[]} children The ids of the jobs that it has started.
- * @property {string} [warning] Why steps may be missing.
+ * @typedef {object} StepList
+ * @property {Page} page
+ * @property {number} start The index in `page.steps` of the first row.
+ * @property {number} end
+ * @property {boolean} isNewest Whether `page` is.
+ * @property {(() => void) | false} older Turns the page, unless it is the last.
+ * @property {(() => void) | false} newer
  */
 
-/** The names that a producer may read too. They are not steps. */
-const PUBLIC_NAMES = ["progress", "waiting_for"];
-/** A job can have 10,000 steps of 64 KiB each. */
-const STEPS_MAX = 100;
+const ROWS_MAX = 100;
 
-/** @type {(reader: Reader, job: { topic: string, group: string, jobId?: string | null }) => Promise<Saved>} */
-export async function loadSaved(reader, { topic, group, jobId }) {
-  /** @type {Map<string, string>} */
-  const values = new Map();
-  let warning;
-  const names = may("read", topic) ? [undefined] : may("produce", topic) ? PUBLIC_NAMES : [];
+/** Keeps the user's position in the list across refreshes. */
+export class StepPager {
+  /** The way from the newest rows to the current ones. @type {Cursor[]} */
+  #trail = [];
+  #loadPage = pageLoader();
 
-  for (const name of names) {
-    if (jobId == null) break;
-    try {
-      /** @type {{ values: string, complete: boolean }} */
-      const saved = await reader.get(jobIdPath(jobId, "saved"), { group, name }, "values");
-      for (const [name, json] of memberSources(saved.values)) values.set(name, json);
-      // The history is also incomplete before the first attempt, when nothing can be missing.
-      if (!saved.complete && values.size > 0) warning = "Retention has removed some of this job's steps.";
-    } catch (error) {
-      // The status and its buttons must not depend on the history.
-      if (!(error instanceof ApiError)) throw error;
-      if (error.isTemporary)
-        warning = `Its steps, progress and children cannot be read now: ${readable(error.message)}`;
-    }
+  /**
+   * @param {Reader} reader
+   * @param {Omit<Address, "jobId"> & { jobId?: string | null }} job
+   * @param {Page} newest
+   * @returns {Promise<StepList>}
+   */
+  async load(reader, { topic, group, jobId }, newest) {
+    const trail = this.#trail;
+    const { before, skipped = 0 } = trail.at(-1) ?? {};
+    const isNewest = before === undefined || jobId == null;
+    const page = isNewest ? newest : await this.#loadPage(reader, { topic, group, jobId }, before).catch(unreadable);
+
+    const end = Math.max(page.steps.length - skipped, 0);
+    const start = Math.max(end - ROWS_MAX, 0);
+    const next = start > 0 ? { before, skipped: skipped + ROWS_MAX } : { before: page.before, skipped: 0 };
+    /** @type {(to: Cursor[]) => () => void} */
+    const turn = (to) => () => {
+      this.#trail = to;
+      refresh();
+    };
+    const older = (start > 0 || page.before !== undefined) && turn([...trail, next]);
+    return { page, start, end, isNewest, older, newer: trail.length > 0 && turn(trail.slice(0, -1)) };
   }
-
-  // A name that starts with `$` holds the clients' own bookkeeping.
-  const named = [...values].filter(([name]) => !PUBLIC_NAMES.includes(name) && !name.startsWith("$"));
-  const steps = named.map(([name, json]) => parseStep(name, json));
-  return {
-    steps,
-    progress: values.get("progress"),
-    awaited: idsIn(JSON.parse(values.get("waiting_for") ?? "[]")),
-    children: steps.flatMap(({ kind, fields }) => (kind === "children" ? idsIn(fields.ids) : [])),
-    warning,
-  };
 }
 
-/** The clients mark their own kinds of value with `$step`. @type {(name: string, json: string) => Step} */
-function parseStep(name, json) {
-  const fields = json.includes('"$step"') ? fieldsOf(JSON.parse(json)) : {};
-  return { name, json, kind: typeof fields.$step === "string" ? fields.$step : "", fields };
-}
+/** @type {(job: Target & { state_name: string }, list: StepList) => Child} */
+export function stepsCard(job, list) {
+  const { page, start, end, older, newer } = list;
+  const notice = page.warning && h("p", { class: "notice warn" }, page.warning);
+  if (start === end && !older && !newer) return notice;
 
-/** The broker does not check a saved value, so it can have any shape. @type {(value: unknown) => Record<string, unknown>} */
-const fieldsOf = (value) => (typeof value === "object" ? { ...value } : {});
-
-/** @type {(value: unknown) => string[]} */
-const idsIn = (value) => (Array.isArray(value) ? value.filter((id) => typeof id === "string") : []);
-
-/** When the sleep ends that the job is in. @type {(saved: Saved) => number | undefined} */
-export const sleepEnd = ({ steps }) => steps.map(deadlineOf).findLast((ms) => ms !== undefined && ms > Date.now());
-
-/** @type {(step: Step) => number | undefined} */
-function deadlineOf({ kind, fields: { until_ms } }) {
-  const isDate = typeof until_ms === "number" && until_ms >= 0 && until_ms < Date.UTC(9999);
-  return kind === "sleep" && isDate ? until_ms : undefined;
-}
-
-/** A share from 0 to 1 and `{"done": N, "total": M}` get a bar. @type {(saved: Saved) => Child} */
-export function progressView({ progress: json }) {
-  if (json === undefined) return undefined;
-
-  /** @type {unknown} */
-  const value = JSON.parse(json);
-  const { done, total, ...others } = fieldsOf(value);
-  const isCounted = typeof done === "number" && typeof total === "number";
-  const share = isCounted ? done / total : value;
-  const hasBar = typeof share === "number" && share >= 0 && share <= 1;
-
-  const text = hasBar && (isCounted ? `${count(done)} of ${count(total)}` : `${count(100 * share)} %`);
-  return h(
-    "div",
-    { class: "progress", role: "group", "aria-label": "Progress" },
-    h("p", {}, muted("Progress "), h("b", {}, text)),
-    hasBar && shareBar(share, String(text)),
-    (!hasBar || Object.keys(others).length > 0) && foldedJson(json),
-  );
-}
-
-/** @type {(share: number, label: string) => SVGElement} */
-const shareBar = (share, label) =>
-  bar(
-    [
-      { name: "depth", value: share },
-      { name: "rest", value: 1 - share },
-    ],
-    label,
-  );
-
-/** @type {(saved: Saved) => Child} */
-export function stepsCard({ steps, warning }) {
-  const notice = warning && h("p", { class: "notice warn" }, warning);
-  if (steps.length === 0) return notice;
-
-  const list = table(
+  /** @type {(step: Step) => Child} */
+  const retry = (step) => retryFromButton(job, step, page.steps, list.isNewest);
+  const rows = table(
     "Steps",
     [
       { title: "Step", class: "step", cell: ({ name }) => userText(name) },
       { title: "Saved value", class: "text rest", cell: stepValue },
+      ...(job.state_name === "dead" ? [{ title: "Action", class: "step-action", cell: retry }] : []),
     ],
-    steps.slice(-STEPS_MAX),
+    page.steps.slice(start, end),
     ({ name }) => name,
   );
-  const extent =
-    steps.length > STEPS_MAX ? `The last ${STEPS_MAX} of ${count(steps.length)}` : plural(steps.length, "step");
-  return card("Steps", [notice, list], muted(extent));
+  const turns = (older || newer) && [turnButton("Older", older), turnButton("Newer", newer)];
+  return card("Steps", [notice, rows], [muted(extent(list)), turns]);
+}
+
+/** A disabled button would lose the focus. @type {(label: string, turn: (() => void) | false) => HTMLElement} */
+const turnButton = (label, turn) => button(label, turn || (() => undefined), { "aria-disabled": !turn && "true" });
+
+/** @type {(list: StepList) => string} */
+function extent({ page: { steps, before, bytes = 0 }, start, end, isNewest }) {
+  if (!isNewest || before !== undefined) return `${plural(end - start, "step")} shown; ${size(bytes)} saved in all`;
+  if (end - start === steps.length) return plural(steps.length, "step");
+  const range = end === steps.length ? `The last ${ROWS_MAX}` : `${count(Math.min(start + 1, end))}–${count(end)}`;
+  return `${range} of ${count(steps.length)}`;
+}
+
+/** Pages are reused across refreshes, and so are the scans of their large values. @type {WeakMap<Step, Map<string, string>>} */
+const members = new WeakMap();
+
+/** The JSON text of a field of a step's record, or else of the record. @type {(step: Step, name: string) => string} */
+function source(step, name) {
+  if (!members.has(step)) members.set(step, memberSources(step.json));
+  return members.get(step)?.get(name) ?? step.json;
 }
 
 /** @type {(step: Step) => Child} */
 function stepValue(step) {
   const { json, kind, fields } = step;
   const deadline = deadlineOf(step);
+  const wait = signalWaitOf(step);
   if (deadline !== undefined) return `${deadline > Date.now() ? "Sleeps" : "Slept"} until ${dateTime(deadline)}`;
+  if (wait) return signalValue(step, wait);
   if (kind === "children") return `Started ${plural(idsIn(fields.ids).length, "job")}`;
-  if (kind === "value") return foldedJson(memberSources(json).get("value") ?? json);
-  if (kind !== "wait") return foldedJson(json);
+  if (kind === "value") return valueView(source(step, "value"));
+  if (kind === "loop" && "done" in fields) return ["The loop has returned", valueView(source(step, "done"))];
+  if (kind === "loop" && "state" in fields) return ["The loop has the state", valueView(source(step, "state"))];
+  if (kind === "error") return ["Failed", valueView(source(step, "details"))];
+  if (kind !== "wait") return valueView(json);
 
   const { outcomes } = fields;
   if (!Array.isArray(outcomes)) return "Waited for jobs whose results are too large to show here";
   const failed = outcomes.filter((outcome) => "error" in fieldsOf(outcome)).length;
   const summary = `Waited for ${plural(outcomes.length, "job")}${failed > 0 ? `, of which ${count(failed)} failed` : ""}`;
-  return foldedJson(memberSources(json).get("outcomes") ?? json, summary);
+  return valueView(source(step, "outcomes"), summary);
+}
+
+/** @type {(step: Step, wait: SignalWait) => Child} */
+function signalValue(step, { signal, until, isOpen }) {
+  const name = userText(signal);
+  if (isOpen) return ["Waits for the signal ", name, until !== undefined && ` until ${dateTime(until)}`];
+  if (step.fields.timed_out) return ["Timed out waiting for the signal ", name];
+  return ["Received the signal ", name, valueView(source(step, "value"))];
 }

@@ -37,7 +37,7 @@ export class ApiError extends Error {
 /**
  * @typedef {object} RequestOptions
  * @property {Record<string, string | number | undefined>} [query]
- * @property {object} [body] Sent as JSON.
+ * @property {object | string} [body] Sent as JSON. A string is JSON text already.
  * @property {AbortSignal} [signal]
  * @property {string} [login] An `Authorization` value to try, in place of the stored one.
  * @property {string} [idempotencyKey]
@@ -71,14 +71,15 @@ export async function send(
   path,
   { query = {}, body, signal, login, idempotencyKey, isRead = method === "GET" },
 ) {
-  const headers = new Headers(body && { "Content-Type": "application/json" });
+  const headers = new Headers(body ? { "Content-Type": "application/json" } : {});
+  const content = typeof body === "string" ? body : JSON.stringify(body);
   if (idempotencyKey) headers.set("Idempotency-Key", idempotencyKey);
   const credentials = login ?? authorization();
   if (credentials) headers.set("Authorization", credentials);
   let response, text;
   try {
     // Without `omit`, a 401 would open the browser's own password prompt.
-    const options = { method, headers, signal, body: JSON.stringify(body), cache: "no-store", credentials: "omit" };
+    const options = { method, headers, signal, body: content, cache: "no-store", credentials: "omit" };
     response = await fetch(path + queryString(query), /** @type {RequestInit} */ (options));
     text = await response.text();
   } catch {

@@ -165,8 +165,8 @@ export function live(signal, load, view, { once = false, isCostly = false } = {}
   return element;
 }
 
-/** @type {(ms: number) => Promise<void>} */
-function pause(ms) {
+/** A refresh ends it early. @type {(ms: number) => Promise<void>} */
+export function pause(ms) {
   return new Promise((resolve) => {
     const end = () => {
       clearTimeout(timer);
