@@ -51,7 +51,7 @@ test("no option of an app is ignored", () => {
   for (const name of ["", "a b", "$dlq", "..", "a..b", ".a", "a.", "a".repeat(65), 1]) {
     assert.throws(() => new App({ name }), /the name of an app must be/);
   }
-  assert.throws(() => new App({ nmae: "a" }), /unknown name "nmae".*name, logger, urls/);
+  assert.throws(() => new App({ nmae: "a" }), /unknown name "nmae".*name, logger, store, inlineBytes, urls/);
   assert.throws(() => new App(client, { timeoutMs: 1 }), /unknown name "timeoutMs"/);
   assert.throws(() => new App({}, { timeoutMs: 1 }), /unknown name "timeoutMs"/);
   assert.throws(() => new App({ logger: {} }), /logger must have/);

@@ -113,8 +113,12 @@ test("a step that was overtaken is reset when it runs again", async (t) => {
   assert.deepEqual(await outputOf(job), ["slow word", "slow reset", "slow word"]);
 });
 
-test("the last output precedes a nack and an ack, also from middleware", async () => {
-  const app = newApp().app.use(async ({ step }, next) => {
+test("the last output precedes a nack and an ack, also from middleware", async (t) => {
+  // Each save fails once, so a settlement that does not wait would overtake it.
+  let saves = 0;
+  const refuse = (response) => response.req.url.includes("settle=save") && saves++ % 2 === 0 && response.destroy();
+  const { app } = await watched(t, undefined, { refuse });
+  app.use(async ({ step }, next) => {
     await next();
     step.emit("after");
   });
@@ -254,7 +258,7 @@ test("a job and its reader outlast a restart of the broker", async (t) => {
   for await (const { type, value } of job.events()) {
     if (type !== "output" || values.push(value) > 1) continue;
     await broker.kill();
-    killed.open();
+    void sleep(200).then(killed.open);
     void sleep(3000).then(() => broker.restart());
   }
   assert.deepEqual([values, runs], [["before", "after"], 1]);

@@ -109,7 +109,9 @@ test("a timeout that ends the attempt is waited for again", async (t) => {
 
 test("another signal moves no deadline and shortens no sleep", async () => {
   const { app, task, count } = define((step, isSleep) =>
-    isSleep ? step.sleep("nap", HOUR_MS) : step.waitForSignal("wait", "go", { timeoutMs: HOUR_MS }),
+    isSleep
+      ? step.sleep("nap", HOUR_MS)
+      : step.waitForSignal("wait", "go", { timeoutMs: count.runs > 2 ? 2 * HOUR_MS : HOUR_MS }),
   );
   const jobs = await task.enqueueMany([false, true]);
   await app.drain();
@@ -118,6 +120,7 @@ test("another signal moves no deadline and shortens no sleep", async () => {
   for (const job of jobs) await job.signal("other");
   await app.drain();
   assert.deepEqual([await savedBy(jobs[0]), count.runs], [before, 3]);
+  assert((await jobs[0].status()).due_in_ms <= HOUR_MS + 60_000);
   assert.deepEqual(await Promise.all(jobs.map(stateOf)), ["delayed", "delayed"]);
 });
 
