@@ -197,6 +197,7 @@ for (const [subject, body, handler, why] of [
     (step) => step.waitForSignal("a", "go", { schema: z.string() }).catch(() => {}),
     /"go" is invalid: value: /,
   ],
+  ["an invalid name", "1", (step) => step.waitForSignal("a", "..").catch(() => {}), /name of a signal must/],
   ["a rounded integer", "9007199254740993", (step) => step.waitForSignal("a", "go"), /cannot hold the integer/],
   [
     "two waits at once",

@@ -290,6 +290,23 @@ test("a value that is corrupt or belongs to another key or app is refused", asyn
   await assert.rejects(app.drain(), { name: "Reject", message: /is corrupt/ });
 });
 
+test("a stored signal goes only to a job of the sender's app", async () => {
+  const [{ app }, unnamed] = [newApp(), newApp({ name: null }).app];
+  const named = await app.task("task", () => {}).enqueue();
+  const dotted = await unnamed.task(`${newName()}.task`, () => {}).enqueue();
+
+  for (const [sender, { id }] of [
+    [newApp(), named],
+    [newApp({ name: null }), named],
+    [newApp(), dotted],
+  ]) {
+    await assert.rejects(sender.app.job(id).signal("go", 1), /belongs to another app/);
+    assert.equal(sender.values.size, 0);
+  }
+  const answers = [await newApp({ name: app.name }).app.job(named.id).signal("go", 1), await dotted.signal("go", 1)];
+  assert.deepEqual(answers, Array(2).fill({ accepted: true, value: 1 }));
+});
+
 test("a worker without the store fails the attempt, and one with it goes on", async () => {
   const { app } = newApp();
   const job = await app.task("task", (input) => input).enqueue("input");

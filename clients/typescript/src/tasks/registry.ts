@@ -36,7 +36,7 @@ export class Registry {
     }
     this.name = name;
     this.isLocalOnly = given === undefined;
-    this.codec = new Codec(name, options);
+    this.codec = new Codec(name, options, this.tasks);
   }
 
   topicOf(task: string): string {

@@ -43,9 +43,7 @@ export async function sendSignal(
   if (excess) throw new InvalidRequestError(excess);
 
   const query = { group: GROUP };
-  const owner = codec.isLarge(value)
-    ? await send<Owner>(nodes, { method: "GET", path: `${pathOfId(id)}/key`, query })
-    : {};
+  const owner = codec.isLarge(value) ? await readOwner(nodes, codec, id) : {};
   const { json, upload } = codec.pack(value, owner);
   if (upload) await codec.put([upload]);
 
@@ -66,19 +64,31 @@ export async function sendSignal(
   return { accepted: isDeepStrictEqual(first, value), value: first };
 }
 
+/** A worker refuses a reference to the values of another app, so such a signal would make the job dead. */
+async function readOwner(nodes: Nodes, codec: Codec, id: string): Promise<Owner> {
+  const [{ topic }, owner] = await Promise.all([
+    send<{ topic: string }>(nodes, { method: "GET", path: `${pathOfId(id)}/position` }),
+    send<Owner>(nodes, { method: "GET", path: `${pathOfId(id)}/key`, query: { group: GROUP } }),
+  ]);
+  if (codec.isOwnTopic(topic)) return owner;
+
+  const problem = `the signal would go to this app's store, but the job ${id} of ${topic} belongs to another app`;
+  throw new InvalidRequestError(problem, { remedy: "Send it from an App with that app's name and store." });
+}
+
 function explainConflict(error: unknown): never {
   if (!(error instanceof JobConflictError)) throw error;
   const { problem, code, status, job } = error;
   throw new JobConflictError(problem, { code, status, job, remedy: "A job that has ended takes no signal." });
 }
 
-export function checkSignalName(name: unknown): asserts name is string {
+export function checkSignalName(name: unknown, Failure: new (text: string) => Error = RangeError): void {
   if (typeof name !== "string") throw new TypeError(`the name of a signal must be a string, not ${typeof name}`);
   // URL parsers remove the segments "." and "..".
   if (!/^\.{0,2}$|\p{Cc}/u.test(name) && name.isWellFormed() && Buffer.byteLength(name) <= NAME_MAX) return;
 
   const rule = `1 to ${NAME_MAX} bytes without control characters, and be neither "." nor ".."`;
-  throw new RangeError(`the name of a signal must have ${rule}, not ${JSON.stringify(name.slice(0, NAME_MAX))}`);
+  throw new Failure(`the name of a signal must have ${rule}, not ${JSON.stringify(name.slice(0, NAME_MAX))}`);
 }
 
 export function pathOfSignals(id: string): string {

@@ -8,7 +8,6 @@ import type { Job } from "../../views.js";
 import { checkSchema } from "../input.js";
 import { JobHandle, ResultTimeoutError } from "../job.js";
 import { CHILD_OPTIONS, childOf, type Child } from "../producer.js";
-import { checkSignalName } from "../signals.js";
 import type { ChildOptions, SignalOptions, Step, StepOptions, StepWaitOptions } from "../step.js";
 import { checkCount, digestOf } from "./children.js";
 import { enclosure, runningStepOf, type RunningStep } from "./enclosure.js";
@@ -87,7 +86,6 @@ export class Steps implements Step {
 
   async #waitForSignal<T>(name: string, signal: string, options: SignalOptions<T> = {}): Promise<T> {
     if (typeof signal !== "string") throw new TypeError("expected the name of a step, and then that of a signal");
-    checkSignalName(signal);
     checkNames(options, ["schema", "timeoutMs"]);
     const { schema, timeoutMs = Infinity } = options;
     checkSchema(schema);

@@ -1,7 +1,7 @@
 /** The step that waits for a signal. */
 
 import { formatIssues, type StandardSchema } from "../input.js";
-import { SignalTimeoutError } from "../signals.js";
+import { checkSignalName, SignalTimeoutError } from "../signals.js";
 import type { Host } from "./host.js";
 import { Refusal } from "./refusal.js";
 import type { Ending, Run } from "./run.js";
@@ -24,6 +24,7 @@ export async function awaitSignal(
   wait: SignalWait,
 ): Promise<Ending> {
   const { signal, timeoutMs } = wait;
+  checkSignalName(signal, Refusal);
   if (saved && saved.signal !== signal) {
     throw new Refusal(
       `the step "${turn.name}" was saved for the signal "${saved.signal}"; give the new one another name`,

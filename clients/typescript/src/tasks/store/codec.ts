@@ -55,14 +55,17 @@ export class Codec {
   readonly #app: string;
   readonly #store: Store | undefined;
   readonly #inlineBytes: number;
+  readonly #tasks: ReadonlyMap<string, unknown> | undefined;
 
-  constructor(app = NONE, { store, inlineBytes }: StoreOptions = {}) {
+  /** @param tasks Those of the app, by their topics. */
+  constructor(app = NONE, { store, inlineBytes }: StoreOptions = {}, tasks?: ReadonlyMap<string, unknown>) {
     checkOptions({ store, inlineBytes });
     this.valueMax = store ? STORED_MAX : VALUE_MAX;
     this.hidesErrors = inlineBytes === 0;
     this.#app = app;
     this.#store = store;
     this.#inlineBytes = inlineBytes ?? INLINE_BYTES;
+    this.#tasks = tasks;
   }
 
   get hasStore(): boolean {
@@ -79,6 +82,12 @@ export class Codec {
       erase: () => Promise.resolve(),
     };
     return new Codec(this.#app, { store, inlineBytes: this.#inlineBytes });
+  }
+
+  /** A sender need not define the task, so the topic's name decides if it has not. */
+  isOwnTopic(topic: string): boolean {
+    if (this.#tasks?.has(topic)) return true;
+    return this.#app === NONE ? !topic.includes(".") : topic.startsWith(`${this.#app}.`);
   }
 
   /** Whether a JSON value goes to the store. */
