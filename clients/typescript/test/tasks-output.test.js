@@ -228,22 +228,32 @@ test("output that a proxy refuses fails the attempt", async (t) => {
   await assert.rejects(app.drain(), { name: "InvalidRequestError", status: 413 });
 });
 
-test("a cancel stops a job at its next save", async (t) => {
-  const stopped = gate();
-  const { app, task } = define(
-    async (step, { signal }) => {
-      while (!signal.aborted) await sleep(5, step.emit("word"));
-      stopped.open("stopped");
-    },
-    { leaseMs: 600_000 },
-  );
-  const job = await task.enqueue();
-  await work(t, app);
-  for await (const { type } of job.events()) if (type === "output") break;
+for (const [subject, surround] of Object.entries({
+  "a job": (_step, stream) => stream(),
+  "a step": (step, stream) => step.run("stream", stream),
+})) {
+  test(`a cancel stops ${subject} at its next save, and crashes no callback`, async (t) => {
+    const stopped = gate();
+    async function stream(step) {
+      const timer = setInterval(() => step.emit("callback"), 1);
+      try {
+        for (let count = 0; count < 2000; count++) await sleep(5, step.emit("word"));
+      } catch (error) {
+        await sleep(50);
+        stopped.open(error.name);
+      }
+      clearInterval(timer);
+      stopped.open("not stopped");
+    }
+    const { app, task } = define((step) => surround(step, () => stream(step)), { leaseMs: 600_000 });
+    const job = await task.enqueue();
+    await work(t, app);
+    for await (const { type } of job.events()) if (type === "output") break;
 
-  await job.cancel({ running: true });
-  assert.equal(await Promise.race([stopped, sleep(10_000, "running", { ref: false })]), "stopped");
-});
+    await job.cancel({ running: true });
+    assert.equal(await stopped, "LeaseLostError");
+  });
+}
 
 test("a job and its reader outlast a restart of the broker", async (t) => {
   const killed = gate();

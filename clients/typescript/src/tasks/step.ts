@@ -82,7 +82,8 @@ export interface Step {
   /**
    * Adds a JSON value of up to 1 MiB to the output that `JobHandle.events` reads. It is saved in the background.
    *
-   * A job with steps can call it only inside the function of `run`.
+   * A job with steps can call it only inside the function of `run`. Once the job must stop, it throws the reason of
+   * the job's `signal`, except in a callback that nothing awaits.
    */
   emit(value: unknown): void;
 }

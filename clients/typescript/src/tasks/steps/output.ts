@@ -2,6 +2,8 @@
 
 import { shared } from "../../copies.js";
 import { copyForReader, VALUE_MAX } from "../json.js";
+import { currentBranch } from "./failures.js";
+import type { Host } from "./host.js";
 import { Refusal } from "./refusal.js";
 import type { SavedValues } from "./saved/index.js";
 import type { Emitted } from "./saved/pending.js";
@@ -17,6 +19,7 @@ export class Output {
   /** Whether the job waits for the save of its last output. */
   isDraining = false;
   readonly #saved: SavedValues;
+  readonly #host: Pick<Host, "throwIfStopped">;
   readonly #job: Emitter = { name: null };
   #hasSteps = false;
   /** What no save takes along yet. */
@@ -33,8 +36,9 @@ export class Output {
   #isStreaming = false;
   #timer: NodeJS.Timeout | undefined;
 
-  constructor(saved: SavedValues) {
+  constructor(saved: SavedValues, host: Pick<Host, "throwIfStopped">) {
     this.#saved = saved;
+    this.#host = host;
   }
 
   /** It stays set after a refused save, so that `drain` fails the attempt. */
@@ -44,7 +48,7 @@ export class Output {
 
   /** A late value is dropped, because an exception in a leftover timer would crash the process. */
   emit(value: unknown, emitter = this.#job): void {
-    if (this.#isClosed || emitter.output === "ended") return;
+    if (this.#isClosed || emitter.output === "ended" || !this.#mayEmit()) return;
     if (emitter === this.#job && this.#hasSteps) throw outsideStep();
     const text = encode(value);
     const bytes = Buffer.byteLength(text);
@@ -104,6 +108,17 @@ export class Output {
     this.#isClosed = true;
     clearTimeout(this.#timer);
     this.#stopStreaming();
+  }
+
+  /** Ends the loop of a stopped job that ignores its signal. In a callback that nothing awaits, that would be a crash. */
+  #mayEmit(): boolean {
+    try {
+      this.#host.throwIfStopped();
+      return true;
+    } catch (error) {
+      if (currentBranch().length > 0) throw error;
+      return false;
+    }
   }
 
   #hold(emitted: Emitted, bytes = 1): void {

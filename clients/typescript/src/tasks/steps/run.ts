@@ -79,7 +79,7 @@ export class Run {
     this.saved = new SavedValues(host);
     this.#skips = new Skips(this.saved, this.#root);
     this.reporter = new Reporter(this.saved);
-    this.output = new Output(this.saved);
+    this.output = new Output(this.saved, host);
     this.overtakes = new Overtakes(this.saved, this.turns);
   }
 
