@@ -59,6 +59,10 @@ def steps() -> None:
     assert_type(count.enqueue_many(["a"]), list[Job[int]])
     assert_type(resize.options(key="k").enqueue_many([uuid4()], width=200)[0].progress(), Progress)
 
+    assert_type(step.wait_for_signal("e", "decision", UUID, timeout=1), UUID)
+    assert_type(ping.enqueue().signal("decision", uuid4()).accepted, bool)
+    assert_type(next(iter(ping.enqueue().events(after=None))).id, str)
+
     step.run("a", fetch, 1)  # type: ignore[arg-type]
     step.start("c", resize, uuid4())  # type: ignore[call-arg]
     step.start("c", ping.options(connection=object()))  # type: ignore[arg-type]
@@ -76,6 +80,7 @@ async def async_steps() -> None:
     assert_type(await step.await_("b", await step.astart("c", count, "a")), int)
     assert_type(await step.await_("b", await step.amap("c", count, ["a"]), timeout=1), list[int])
     assert_type(await count.aenqueue_many(["a"]), list[Job[int]])
+    assert_type(await step.await_for_signal("e", "decision", int), int)
     await step.arun("a", fetch, "url")  # type: ignore[arg-type]
 
 resize.enqueue(uuid4(), width="200")  # type: ignore[arg-type]

@@ -1,12 +1,14 @@
 """The fixtures of the worker tests. A test that uses `site` runs once for each language."""
 
+import shutil
 from contextlib import closing
 
 import pytest
 
+from harness.nodes import Node, running
 from harness.proxy import proxy_to
 
-from .scripts import STYLES, Scripts
+from .scripts import QUICK_STYLES, STYLES, Scripts
 from .sites import LANGUAGES, Site
 
 
@@ -37,3 +39,16 @@ def steps(style, tmp_path, node, proxy):
     """Also runs a test with Python's `async` tasks, whose steps have forms of their own."""
     with closing(Site(style.removesuffix("-async"), tmp_path / "site", node, proxy.endpoint)) as site:
         yield Scripts(site, style)
+
+
+@pytest.fixture(scope="module", params=QUICK_STYLES)
+def served(request, tmp_path_factory):
+    """As `steps`, but all tests of a module share the node and a worker that is already running."""
+    directory, style = tmp_path_factory.mktemp("served"), request.param
+    with (
+        running(node := Node(directory / "node")),
+        closing(Site(style.removesuffix("-async"), directory / "site", node, node.url)) as site,
+    ):
+        (steps := Scripts(site, style)).serve()
+        yield steps
+    shutil.rmtree(directory)

@@ -10,6 +10,7 @@ import sys
 from collections.abc import Sequence
 from contextlib import suppress
 from pathlib import Path
+from urllib.parse import quote
 
 from harness import until
 from harness.nodes import Node
@@ -201,6 +202,15 @@ class Site:
     def leases(self, job: str) -> list[Lease]:
         target = "/v1/topics/{topic}/trace?partition={partition}&sequence={sequence}".format_map(self.status(job))
         return leases_of(self.node.http("GET", target).json()["events"])
+
+    def events(self, job: str) -> list[dict]:
+        """The events that are stored now."""
+        events: list[dict] = []
+        while True:
+            after = quote(events[-1]["id"], safe="") if events else ""
+            if not (page := self.node.http("GET", f"/v1/jobs/{job}/events?after={after}&wait=0s").json()["events"]):
+                return events
+            events += page
 
     def open_gate(self) -> None:
         """Lets the jobs that `hold` return, and an import under HOLD_IMPORT continue."""

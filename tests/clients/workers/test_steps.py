@@ -8,7 +8,7 @@ import pytest
 
 from harness import until
 
-from .scripts import HOUR_MS, fan_out, hold, op, run, sleep, start, text, wait
+from .scripts import HOUR_MS, MIB, fan_out, hold, op, run, sleep, start, text, wait
 
 
 def test_a_job_runs_sleeps_and_waits_in_one_attempt(steps):
@@ -176,8 +176,8 @@ def test_large_results_reach_the_parent_in_every_run(steps):
     assert steps.saved(job)["all ended"]["pages"] > 15
     assert {len(steps.result(child)[1]) for child in ids} == {65_527}
 
-    too_large = steps.site.wait_for_end(steps.enqueue(text(65_533), task="sink"))
-    assert (too_large["state_name"], "65536" in too_large["result_error"]) == ("done", True)
+    too_large = steps.site.wait_for_end(steps.enqueue(text(MIB - 3), task="sink"))
+    assert (too_large["state_name"], str(MIB) in too_large["result_error"]) == ("done", True)
 
 
 def test_a_deploy_can_add_and_reorder_steps(steps):

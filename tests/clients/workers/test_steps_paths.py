@@ -8,7 +8,7 @@ import pytest
 
 from harness import until
 
-from .scripts import HOUR_MS, STYLES, fan_out, hold, loop, op, python_only, run, seq, sleep, start, text, wait
+from .scripts import HOUR_MS, MIB, STYLES, fan_out, hold, loop, op, python_only, run, seq, sleep, start, text, wait
 
 CARD = run("card", op("fail", unless="gate", kind="coded"))
 """Fails until the gate is open."""
@@ -391,8 +391,8 @@ def test_a_refusal_ends_the_job_even_if_it_is_caught(steps):
         ([follow_up, op("save", name="a", value=1)], "while follow-ups are pending"),
         ([op("try", script=[run("a", op("fail", kind="local"))]), run("b")], "cannot be restored"),
         ([run("é" * 101)], "limit"),
-        ([run("a", value="x" * 65_535)], "limit"),
-        ([op("progress", value="x" * 65_535)], "limit"),
+        ([run("a", size=MIB - 1)], "limit"),
+        ([op("progress", size=MIB - 1)], "limit"),
         ([fan_out("all", [[]] * 1001)], "more than 1000 jobs"),
     ]
     for wrap in (list, lambda script: [op("try", script=script), op("try", script=[run("after")])]):
@@ -418,7 +418,7 @@ def test_a_wait_that_no_retry_can_change_ends_the_job(steps):
     steps.serve()
     canceled = steps.enqueue(task="child", delay_ms=HOUR_MS)
     steps.change(canceled, "cancel")
-    for child in (canceled, steps.enqueue(text(65_533), task="child")):
+    for child in (canceled, steps.enqueue(text(MIB - 3), task="child")):
         check_refused(steps, steps.enqueue(op("wait", name="end", ids=[child])), "end", "can never succeed")
 
 
@@ -472,7 +472,7 @@ def test_progress_does_not_go_back_at_a_resume(steps, proxy):
 
 def test_a_rejection_in_a_step_outlasts_an_outage_that_delays_the_last_save(steps):
     steps.serve(lease_s=3)
-    job = steps.enqueue(run("card", hold(), op("progress", value="declined"), value="x" * 65_535))
+    job = steps.enqueue(run("card", hold(), op("progress", value="declined"), size=MIB - 1))
     steps.wait_until_held(job)
     steps.site.node.kill()
     steps.open()

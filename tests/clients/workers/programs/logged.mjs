@@ -26,4 +26,4 @@ if (existsSync("exit-at-import")) {
 export const app = new App({ logger: { info: writer(false), warn: writer(false), error: writer(true) } });
 declare("plain", { maxAttempts: 3 }, app);
 declare("once", { maxAttempts: 1 }, app);
-app.task("oversized", () => "x".repeat(70_000));
+app.task("oversized", () => "x".repeat(1 << 20));

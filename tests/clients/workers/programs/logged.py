@@ -30,4 +30,4 @@ declare("once", max_attempts=1)
 
 @app.task
 def oversized(does: str) -> str:
-    return "x" * 70_000
+    return "x" * (1 << 20)

@@ -6,11 +6,25 @@ import { PassThrough, Readable } from "node:stream";
 import { setTimeout as sleep } from "node:timers/promises";
 import { inherits } from "node:util";
 
-import { App } from "mortarmq/tasks";
+import * as mortarmq from "mortarmq/tasks";
 
 import { record, TICK_MS } from "./app.mjs";
 
-export const app = new App().use(async (job, next) => {
+/** The store is down while the file `outage` exists. */
+function storeOptions() {
+  if (!process.env.STORE) return {};
+
+  const directory = mortarmq.directoryStore(process.env.STORE);
+  async function call(method, ...given) {
+    if (!existsSync("outage")) return directory[method](...given);
+    record("outage");
+    throw new Error("the store is down");
+  }
+  const store = Object.fromEntries(["put", "get", "erase"].map((method) => [method, call.bind(null, method)]));
+  return { store, inlineBytes: Number(process.env.INLINE_BYTES) };
+}
+
+export const app = new mortarmq.App(storeOptions()).use(async (job, next) => {
   let failed = true;
   try {
     await next();
@@ -71,12 +85,20 @@ function LocalError() {
 }
 inherits(LocalError, Error);
 
+const NUMBER_SCHEMA = {
+  "~standard": {
+    version: 1,
+    vendor: "tests",
+    validate: (value) => (typeof value === "number" ? { value } : { issues: [{ message: "expected a number" }] }),
+  },
+};
+
 /** Each method is an operation of a script, and returns its output. */
 class Interpreter {
   handles = new Map();
 
   constructor({ id, step, signal, attempt }) {
-    Object.assign(this, { job: id, step, signal, attempt });
+    Object.assign(this, { job: id, step, abortSignal: signal, attempt });
   }
 
   async perform(script = []) {
@@ -89,14 +111,15 @@ class Interpreter {
     return (await this[operation.do](operation)) ?? null;
   }
 
-  async run({ name, script, ...given }) {
+  async run({ name, script, size, ...given }) {
     const { job } = this;
     const value = await this.step.run(name, async () => {
       record("step", { job, name });
       await this.perform(script);
+      if (size) return "x".repeat(size);
       return "value" in given ? given.value : `${process.pid}.${tokens++}`;
     });
-    record("saved", { job, name, value });
+    record("saved", { job, name, value: size ?? value });
     return value;
   }
 
@@ -129,6 +152,71 @@ class Interpreter {
     const jobs = ids ? ids.map((id) => app.job(id)) : this.handles.get(of);
     const results = await this.step.wait(name, jobs, { timeoutMs: timeout_ms, returnExceptions: return_exceptions });
     return Array.isArray(jobs) ? results.map(describe) : describe(results);
+  }
+
+  wait_for_signal({ name, signal, timeout_ms, is_number }) {
+    const schema = is_number ? NUMBER_SCHEMA : undefined;
+    return this.step.waitForSignal(name, signal, { schema, timeoutMs: timeout_ms });
+  }
+
+  async signal({ id, name, value, size }) {
+    const sent = await app.job(id).signal(name, size ? "x".repeat(size) : value);
+    return { accepted: sent.accepted, value: size ? sent.value.length : sent.value };
+  }
+
+  async emit({ values, size, times = 1, ms }) {
+    for (let time = 0; time < times; time++) {
+      for (const value of size ? ["x".repeat(size)] : values) {
+        this.step.emit(value);
+        if (ms) await sleep(ms, undefined, { signal: this.abortSignal });
+      }
+    }
+  }
+
+  emit_and_change() {
+    const value = ["emitted"];
+    this.step.emit(value);
+    value.push("changed");
+  }
+
+  emit_opaque() {
+    this.step.emit(new Map());
+  }
+
+  emit_later({ ms }) {
+    setTimeout(() => this.step.emit("late"), ms);
+  }
+
+  speak({ name, words, ms }) {
+    return this.step.run(name, async () => {
+      const token = `${process.pid}.${tokens++}`;
+      record("step", { job: this.job, name });
+      const values = Array.from({ length: words }, (_, index) => `${token}/${index} `);
+      await this.emit({ values, ms });
+      return values.join("");
+    });
+  }
+
+  async events({ id, after }) {
+    const events = await Array.fromAsync(app.job(id).events({ after }));
+    return events.map(({ id, type, step = null, value = null, state = null }) => [id, type, step, value, state]);
+  }
+
+  async length({ of }) {
+    return JSON.stringify(await this.performOne(of)).length;
+  }
+
+  async enqueue({ task, script, size, key, unique_key, delay_ms }) {
+    const input = { script: size ? [...script, { do: "ignore", text: "x".repeat(size) }] : script };
+    return (await tasks.get(task).enqueue(input, { key, uniqueKey: unique_key, delayMs: delay_ms })).id;
+  }
+
+  ignore({ text }) {
+    return text.length;
+  }
+
+  async erase({ key }) {
+    await app.store.erase({ key });
   }
 
   loop({ name, rounds, script }) {
@@ -320,8 +408,8 @@ class Interpreter {
     return this.step.load(name);
   }
 
-  progress({ value }) {
-    this.step.progress(value);
+  progress({ value, size }) {
+    this.step.progress(size ? "x".repeat(size) : value);
   }
 
   together({ script }) {
@@ -370,7 +458,7 @@ class Interpreter {
     return this.perform(scripts[process.env.VERSION]);
   }
 
-  async hold({ gate }, options = { signal: this.signal }) {
+  async hold({ gate }, options = { signal: this.abortSignal }) {
     record("hold", { job: this.job, gate });
     while (!existsSync(gate)) await sleep(TICK_MS, undefined, options);
   }
@@ -387,10 +475,10 @@ class Interpreter {
     return sleep(ms);
   }
 
-  fail({ unless, kind }) {
+  fail({ unless, kind, message = "planned failure" }) {
     if (unless && existsSync(unless)) return;
     if (kind === "local") throw new LocalError();
-    throw kind === "coded" ? new CodedError(402) : new Error("planned failure");
+    throw kind === "coded" ? new CodedError(402) : new Error(message);
   }
 
   fail_once({ mark }) {
@@ -441,7 +529,7 @@ function inputsOf(scripts) {
 function describe(outcome) {
   if (!(outcome instanceof Error)) return outcome;
   const { name, message, job } = outcome;
-  const error = name === "ResultTimeoutError" ? "TimeoutError" : name;
+  const error = /^(Result|Signal)TimeoutError$/.test(name) ? "TimeoutError" : name;
   return { error, text: message, state: job?.state_name ?? null, cause: job?.cause ?? null };
 }
 

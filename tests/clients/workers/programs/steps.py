@@ -2,6 +2,7 @@
 
 The variable TASKS has the options of each task as JSON, with an `on_dead` script if it has a handler. With ASYNC, the
 tasks are `async`. Both kinds share the coroutines below, which never suspend in a blocking task.
+With STORE, the app has a store in that directory, for the values above INLINE_BYTES.
 """
 
 import asyncio
@@ -17,6 +18,7 @@ import logging
 import os
 import signal
 import sqlite3
+import threading
 import time
 from collections import UserDict
 from concurrent.futures import FIRST_COMPLETED, ThreadPoolExecutor, wait
@@ -25,12 +27,37 @@ from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any
 
+import mortarmq.tasks
 from app import TICK, record
 from mortarmq.tasks import App, current_job, step
 
 IS_ASYNC = bool(os.environ.get("ASYNC"))
 
-app = App()
+
+def store_options():
+    if not (directory := os.environ.get("STORE")):
+        return {}
+
+    class Store(mortarmq.tasks.DirectoryStore):
+        """It is down while the file `outage` exists."""
+
+        def put(self, path, data):
+            self.check()
+            super().put(path, data)
+
+        def get(self, path):
+            self.check()
+            return super().get(path)
+
+        def check(self):
+            if os.path.exists("outage"):
+                record("outage")
+                raise ConnectionError("the store is down")
+
+    return {"store": Store(directory), "inline_bytes": int(os.environ["INLINE_BYTES"])}
+
+
+app = App(**store_options())
 tasks = {}
 tokens = itertools.count()
 module_cache = []
@@ -131,14 +158,16 @@ class Interpreter:
         output = getattr(self, f"do_{arguments.pop('do')}")(**arguments)
         return await output if inspect.iscoroutine(output) else output
 
-    async def do_run(self, name, script=(), **given):
+    async def do_run(self, name, script=(), size=None, **given):
+        """A `size` stands for a text of that length, here and below."""
+
         async def function():
             record("step", job=self.job, name=name)
             await self.perform(script)
-            return given.get("value", f"{os.getpid()}.{next(tokens)}")
+            return "x" * size if size else given.get("value", f"{os.getpid()}.{next(tokens)}")
 
         value = await call(step, "run", name, function if IS_ASYNC else lambda: complete(function()))
-        record("saved", job=self.job, name=name, value=value)
+        record("saved", job=self.job, name=name, value=size or value)
         return value
 
     def do_sleep(self, name, ms):
@@ -163,6 +192,62 @@ class Interpreter:
         timeout = timeout_ms and timeout_ms / 1000
         results = await call(step, "wait", name, jobs, timeout=timeout, return_exceptions=return_exceptions)
         return [describe(it) for it in results] if isinstance(jobs, list) else describe(results)
+
+    def do_wait_for_signal(self, name, signal, timeout_ms=None, is_number=False):
+        timeout = timeout_ms and timeout_ms / 1000
+        return call(step, "wait_for_signal", name, signal, int if is_number else Any, timeout=timeout)
+
+    async def do_signal(self, id, name, value=None, size=None):
+        """With a `size`, the output has the length of the value that has won."""
+        sent = await call(app.job(id), "signal", name, "x" * size if size else value)
+        return {"accepted": sent.accepted, "value": len(sent.value) if size else sent.value}
+
+    async def do_emit(self, values=(), size=None, times=1, ms=0):
+        for value in (["x" * size] if size else values) * times:
+            step.emit(value)
+            if ms:
+                await pause(ms / 1000)
+
+    def do_emit_and_change(self):
+        value = ["emitted"]
+        step.emit(value)
+        value.append("changed")
+
+    def do_emit_opaque(self):
+        step.emit(threading.Lock())
+
+    def do_emit_later(self, ms):
+        threading.Timer(ms / 1000, contextvars.copy_context().run, [step.emit, "late"]).start()
+
+    def do_speak(self, name, words, ms):
+        """A step that returns the text which it has emitted. Each call has other words."""
+
+        async def function():
+            token = f"{os.getpid()}.{next(tokens)}"
+            record("step", job=self.job, name=name)
+            await self.do_emit(text := [f"{token}/{index} " for index in range(words)], ms=ms)
+            return "".join(text)
+
+        return call(step, "run", name, function if IS_ASYNC else lambda: complete(function()))
+
+    async def do_events(self, id, after=None):
+        job = app.job(id)
+        events = [it async for it in job.aevents(after=after)] if IS_ASYNC else job.events(after=after)
+        return [[it.id, it.type, it.step, it.value, it.state] for it in events]
+
+    async def do_length(self, of):
+        """The length of another operation's output as JSON, for an output that no result could hold."""
+        return len(json.dumps(await self.perform_one(of), separators=(",", ":")))
+
+    async def do_enqueue(self, task, script, size=0, **options):
+        padded = [*script, {"do": "ignore", "text": "x" * size}] if size else script
+        return (await call(enqueuer(task, **options), "enqueue", padded)).id
+
+    def do_ignore(self, text):
+        return len(text)
+
+    async def do_erase(self, key):
+        await call(app.store, "erase", key=key)
 
     def do_loop(self, name, rounds, script):
         async def function(state):
@@ -383,8 +468,8 @@ class Interpreter:
     def do_load(self, name):
         return call(step, "load", name)
 
-    def do_progress(self, value):
-        step.progress(value)
+    def do_progress(self, value=None, size=None):
+        step.progress("x" * size if size else value)
 
     async def do_together(self, script):
         if IS_ASYNC:
@@ -482,13 +567,13 @@ class Interpreter:
     def do_work(self, ms):
         return pause(ms / 1000)
 
-    def do_fail(self, unless="", kind=None):
+    def do_fail(self, unless="", kind=None, message="planned failure"):
         class LocalError(Exception):
             pass
 
         if not os.path.exists(unless):
             errors = {"coded": CodedError(402), "local": LocalError("planned failure")}
-            raise errors.get(kind, RuntimeError("planned failure"))
+            raise errors.get(kind, RuntimeError(message))
 
     def do_fail_once(self, mark):
         if not os.path.exists(mark):
