@@ -22,7 +22,7 @@ class Declined extends Error {
 /** Throws an error that a program does not catch, such as that of an interruption. */
 function describe(error) {
   if (error instanceof Declined) return { declined: error.key, message: error.message };
-  if (error instanceof ResultTimeoutError) return { child: "overdue" };
+  if (error instanceof ResultTimeoutError || error.name === "SignalTimeoutError") return { wait: "overdue" };
   if (error instanceof JobFailedError) return { child: error.job.state_name };
   throw error;
 }
@@ -63,8 +63,8 @@ class Interpreter {
   turn = `${process.pid}.${turns++}`;
   children = new Map();
 
-  constructor({ tag, gate, kind, point }, { step, db }) {
-    Object.assign(this, { tag, gate, kind, point, step, db });
+  constructor({ tag, gate, kind, point }, { id, step, db }) {
+    Object.assign(this, { tag, gate, kind, point, id, step, db });
   }
 
   record(event, fields) {
@@ -106,12 +106,15 @@ class Interpreter {
     return outputs;
   }
 
-  async recordedRun(key, name, scope, work, { writes, ...fields } = {}) {
+  async recordedRun(key, name, scope, work, { writes, emits, ...fields } = {}) {
     const action = async ({ db } = this) => {
       this.record("call", { key, past: scope.past.keys, ...fields });
       try {
+        if (emits) this.step.emit([key, this.turn, "begins"]);
         await this.reach(`inside ${key}`);
-        return await work(db);
+        const value = await work(db);
+        if (emits) this.step.emit([key, this.turn, "ends"]);
+        return value;
       } catch (error) {
         this.record("raised", { key });
         throw error;
@@ -125,13 +128,13 @@ class Interpreter {
     return value;
   }
 
-  run({ writes, fails }, key, name, scope) {
+  run({ writes, emits, fails }, key, name, scope) {
     function work(db) {
       if (writes) db.rows.push(key);
       if (fails) throw new Declined(key);
       return key;
     }
-    return this.recordedRun(key, name, scope, work, { writes });
+    return this.recordedRun(key, name, scope, work, { writes, emits });
   }
 
   sleep(op, key, name) {
@@ -192,12 +195,13 @@ class Interpreter {
     return outcomes.map(({ status, value, reason }) => (status === "fulfilled" ? value : this.catch(reason, scope)));
   }
 
-  async race({ racers }, key, name, scope) {
+  async race({ racers, emits }, key, name, scope) {
     const own = branchOf(scope);
     const winner = await Promise.race(
       racers.map(async (racer) => {
         if (racer === "sleep") await this.step.sleep(`${name}.${racer}`, SLEEP_MS);
-        else await this.recordedRun(`${key}.${racer}`, `${name}.${racer}`, own, () => sleep(RACER_MS[racer]));
+        else
+          await this.recordedRun(`${key}.${racer}`, `${name}.${racer}`, own, () => sleep(RACER_MS[racer]), { emits });
         return racer;
       }),
     );
@@ -211,6 +215,7 @@ class Interpreter {
 
   async start(op, key, name) {
     const inputs = this.inputsOf(op, key);
+    if (op.signals) Object.assign(inputs[0], { parent: this.id, signal: key });
     const job = await this.step.start(name, leaf, inputs[0], op.is_overdue ? { delayMs: 3_600_000 } : {});
     this.children.set(key, { start: op, inputs, jobs: [job] });
   }
@@ -232,12 +237,25 @@ class Interpreter {
   cancel({ of }, key, name, scope) {
     const [job] = this.children.get(of + scope.rounds).jobs;
     return this.recordedRun(key, name, scope, async () => {
-      await job.cancel().catch((error) => {
-        if (!(error instanceof ConflictError)) throw error;
-      });
+      await job.cancel().catch(ignoreConflict);
       return key;
     });
   }
+
+  send(op, key, name, scope) {
+    return this.recordedRun(key, name, scope, async () => {
+      await app.job(this.id).signal(key, key);
+      return key;
+    });
+  }
+
+  receive({ of, is_overdue }, key, name, scope) {
+    return this.step.waitForSignal(name, of + scope.rounds, { timeoutMs: is_overdue ? SLEEP_MS : undefined });
+  }
+}
+
+function ignoreConflict(error) {
+  if (!(error instanceof ConflictError)) throw error;
 }
 
 app.task("program", OPTIONS, async ({ case: given }, job) => {
@@ -247,8 +265,9 @@ app.task("program", OPTIONS, async ({ case: given }, job) => {
   return { tag: given.tag, outputs };
 });
 
-const leaf = app.task("leaf", OPTIONS, ({ tag, key, fails }, job) => {
+const leaf = app.task("leaf", OPTIONS, async ({ tag, key, fails, parent, signal }, job) => {
   record("child", { tag, key, job: job.id });
   if (fails) throw new Reject("planned death");
+  if (signal) await app.job(parent).signal(signal, signal).catch(ignoreConflict);
   return key;
 });

@@ -43,7 +43,7 @@ EXPECTED = (Declined, JobFailedError, TimeoutError)
 def describe(error):
     if isinstance(error, Declined):
         return {"declined": error.key, "message": str(error)}
-    return {"child": "overdue" if isinstance(error, TimeoutError) else error.job["state_name"]}
+    return {"wait": "overdue"} if isinstance(error, TimeoutError) else {"child": error.job["state_name"]}
 
 
 def transaction(job):
@@ -143,14 +143,19 @@ class Interpreter:
             await self.reach(f"after {key}")
         return outputs
 
-    async def run(self, key, name, scope, work, *, writes=False, **fields):
+    async def run(self, key, name, scope, work, *, writes=False, emits=False, **fields):
         """A step that records its call. `work` gets the transaction, and returns the value."""
 
         async def function(db=self.db):
             self.record("call", key=key, past=[*scope.past], **fields)
             try:
+                if emits:
+                    step.emit([key, self.turn, "begins"])
                 await self.reach(f"inside {key}")
-                return await work(db)
+                value = await work(db)
+                if emits:
+                    step.emit([key, self.turn, "ends"])
+                return value
             except BaseException:
                 self.record("raised", key=key)
                 raise
@@ -178,7 +183,7 @@ class Interpreter:
                 raise Declined(key)
             return key
 
-        return await self.run(key, name, scope, work, writes=op.get("writes"))
+        return await self.run(key, name, scope, work, writes=op.get("writes"), emits=op.get("emits"))
 
     async def do_sleep(self, op, key, name, scope):
         await call(step, "sleep", name, SLEEP_S)
@@ -245,7 +250,8 @@ class Interpreter:
             if racer == "sleep":
                 await call(step, "sleep", f"{name}.{racer}", SLEEP_S)
             else:
-                await self.run(f"{key}.{racer}", f"{name}.{racer}", own, lambda db: pause(RACER_S[racer]))
+                seconds, emits = RACER_S[racer], op.get("emits")
+                await self.run(f"{key}.{racer}", f"{name}.{racer}", own, lambda db: pause(seconds), emits=emits)
 
         async def work(db):
             return winner
@@ -270,7 +276,10 @@ class Interpreter:
         return [{"tag": self.tag, "key": it, "fails": it == keys[0] and "fails" in op} for it in keys]
 
     async def do_start(self, op, key, name, scope):
+        """If it `signals`, its child sends the parent a signal, whose name and value are the key."""
         inputs = self.inputs_of(op, key)
+        if op.get("signals"):
+            inputs[0] |= {"parent": current_job().id, "signal": key}
         task = leaf.options(delay=3600) if op.get("is_overdue") else leaf
         self.children[key] = (op, inputs, [await call(step, "start", name, task, *inputs)])
 
@@ -298,6 +307,17 @@ class Interpreter:
         _, _, (job,) = self.children[op["of"] + scope.rounds]
         return await self.run(key, name, scope, work)
 
+    async def do_send(self, op, key, name, scope):
+        async def work(db):
+            await call(app.job(current_job().id), "signal", key, key)
+            return key
+
+        return await self.run(key, name, scope, work)
+
+    async def do_receive(self, op, key, name, scope):
+        timeout = SLEEP_S if op.get("is_overdue") else None
+        return await call(step, "wait_for_signal", name, op["of"] + scope.rounds, timeout=timeout)
+
 
 async def interpret(case: dict[str, Any], db: Any = TASK_DB) -> dict[str, Any]:
     interpreter = Interpreter(case, db)
@@ -318,4 +338,7 @@ def leaf(given: dict[str, Any]) -> str:
     record("child", tag=given["tag"], key=given["key"], job=current_job().id)
     if given.get("fails"):
         raise Reject("planned death")
+    if signal := given.get("signal"):
+        with suppress(ConflictError):
+            app.job(given["parent"]).signal(signal, signal)
     return given["key"]

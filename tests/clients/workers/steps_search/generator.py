@@ -24,14 +24,17 @@ WEIGHTS = {
     "children": 3,
     "overdue_child": 0.7,
     "follow_up": 0.7,
+    "output": 4,
+    "signal": 2.5,
+    "overdue_signal": 1,
 }
 """The constructs. `STEPS_WITHOUT=loop,transaction` omits some, as for clients that lack them."""
 
 _NESTING = {"attempt", "repeat", "cursor", "loop", "together"}
-_PAUSING = {"sleep", "sleep_until", "children", "overdue_child"}
+_PAUSING = {"sleep", "sleep_until", "children", "overdue_child", "signal", "overdue_signal"}
 _DEPTH_MAX = 3
 _POINTS = range(4, 25)
-_FLAGS = ("fails", "writes", "rethrows", "settles", "cancels", "drifts", "in_transaction")
+_FLAGS = ("fails", "writes", "emits", "rethrows", "settles", "cancels", "drifts", "in_transaction")
 
 Op = dict
 
@@ -130,6 +133,9 @@ class _Generator:
     def _transaction(self, context: _Context) -> list[Op]:
         return [self._op("run", writes=True, fails=context.may_fail and self._chance(0.5))]
 
+    def _output(self, context: _Context) -> list[Op]:
+        return [self._op("run", emits=True, fails=context.may_fail and self._chance(0.5))]
+
     def _sleep(self, context: _Context) -> list[Op]:
         return [self._op("sleep")]
 
@@ -172,7 +178,8 @@ class _Generator:
 
     def _race(self, context: _Context) -> list[Op]:
         racers = self._rng.sample(["fast", "slow", "sleep"] if context.may_pause else ["fast", "slow"], 2)
-        return [self._op("race", racers=racers, cancels=self._chance(0.5))]
+        emits = "output" in self._weights and self._chance(0.5)
+        return [self._op("race", racers=racers, cancels=self._chance(0.5), emits=emits)]
 
     def _children(self, context: _Context) -> list[Op]:
         fails = context.may_fail and self._chance(0.5)
@@ -190,3 +197,16 @@ class _Generator:
         wait = self._op("wait", of=start["name"])
         attempt = self._op("try", body=[wait], handler=self._body(context.inner(), 0, 1))
         return [start, attempt, self._op("cancel", of=start["name"])]
+
+    def _signal(self, context: _Context) -> list[Op]:
+        """The job's own signal comes before its wait. That of a child comes at any time."""
+        send = self._op("start", signals=True) if self._chance(0.6) else self._op("send")
+        receive = self._op("receive", of=send["name"])
+        return [send, *self._body(context.inner(), 0, 1), receive]
+
+    def _overdue_signal(self, context: _Context) -> list[Op]:
+        """The wait times out, and then the signal comes, so a run that looked again would take another path."""
+        send = self._op("send")
+        overdue = self._op("receive", of=send["name"], is_overdue=True)
+        attempt = self._op("try", body=[overdue], handler=self._body(context.inner(), 0, 1))
+        return [attempt, send, *[self._op("receive", of=send["name"])] * self._chance(0.5)]

@@ -47,6 +47,8 @@ class Model:
         """The keys of the steps that may never begin, because a concurrent one has ended first."""
         self.rows: set[str] = set()
         """The keys of the steps whose write is committed."""
+        self.speakers: set[str] = set()
+        """The keys of the steps that emit and succeed, if they are called."""
         self.children: set[str] = set()
         self.follow_ups: set[str] = set()
         self.refusals: set[str] = {IN_TRANSACTION} if program.get("in_transaction") else set()
@@ -57,6 +59,7 @@ class Model:
         """None if the job must die."""
         self._started: dict[str, dict] = {}
         self._overdue: set[str] = set()
+        self._signals: set[str] = set()
 
         try:
             self.result = self._perform(program["body"], _Scope())
@@ -91,6 +94,8 @@ class Model:
             raise _Failure({"declined": key, "message": f"{key} was declined"})
         if op.get("writes"):
             self.rows.add(key)
+        if op.get("emits"):
+            self.speakers.add(key)
         return key
 
     def _sleep(self, op: dict, key: str, scope: _Scope) -> None:
@@ -156,6 +161,8 @@ class Model:
                 self.refusals.add(TWO_PAUSES)
             else:
                 self._call(f"{key}.{racer}", self.optional_calls)
+                if op.get("emits"):
+                    self.speakers.add(f"{key}.{racer}")
         self._call(f"{key}.then", self.calls)
         return True
 
@@ -167,6 +174,8 @@ class Model:
             self.children |= {f"{key}/{index}" for index in range(op.get("count", 1))}
         if op.get("drifts"):
             self.refusals.add(OTHER_INPUTS)
+        if op.get("signals"):
+            self._signals.add(key)
 
     _map = _start
 
@@ -178,7 +187,7 @@ class Model:
         keys = [f"{of}/{index}" for index in range(start.get("count", 1))]
         results: list = list(keys)
         if keys and (start.get("fails") or start.get("is_overdue")):
-            results[0] = {"child": "dead" if start.get("fails") else "overdue"}
+            results[0] = {"child": "dead"} if start.get("fails") else {"wait": "overdue"}
             if not op.get("settles"):
                 raise _Failure(results[0])
         return [list(pair) for pair in zip(keys, results, strict=True)]
@@ -188,3 +197,15 @@ class Model:
             raise InvalidProgram("there is no child to cancel")
         self._overdue.remove(of)
         return self._run(op, key, scope)
+
+    def _send(self, op: dict, key: str, scope: _Scope) -> str:
+        self._signals.add(key)
+        return self._run(op, key, scope)
+
+    def _receive(self, op: dict, key: str, scope: _Scope) -> str:
+        is_sent = (of := op["of"] + scope.rounds) in self._signals
+        if is_sent == bool(op.get("is_overdue")):
+            raise InvalidProgram("the signal is in time" if is_sent else "no signal comes")
+        if not is_sent:
+            raise _Failure({"wait": "overdue"})
+        return of

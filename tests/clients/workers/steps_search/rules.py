@@ -6,6 +6,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
+from ..scripts import shown
 from .model import TWO_PAUSES, Model
 
 MAX_ATTEMPTS = 4
@@ -25,6 +26,8 @@ class Case:
     status: dict = field(default_factory=dict)
     lines: list[dict] = field(default_factory=list)
     """The records of the job, its children and its follow-ups, in their order."""
+    output: list[dict] = field(default_factory=list)
+    """The job's events, as the broker has them."""
     dead_worker: int | None = None
     """The worker that has lost the job without a chance to save."""
     has_refused_save: bool = False
@@ -43,7 +46,7 @@ class Violation(NamedTuple):
 
 def check(case: Case) -> Violation | None:
     """Returns the first violation, since the later ones tend to follow from it."""
-    rules = (_check_end, _check_path, _check_repeats, _check_effects)
+    rules = (_check_end, _check_path, _check_repeats, _check_effects, _check_output)
     return next((violation for rule in rules for violation in rule(case)), None)
 
 
@@ -96,8 +99,8 @@ def _may_repeat(case: Case, call: dict, repeat: dict) -> bool:
     """
     if call["turn"] in case.lost_turns:
         return True
-    # The function of a `cancel` calls the broker itself, so an outage can make it fail.
-    if case.kind == "failure" or (case.kind == "outage" and call["key"].startswith("cancel")):
+    # The function of a `cancel` or `send` calls the broker itself, so an outage can make it fail.
+    if case.kind == "failure" or (case.kind == "outage" and call["key"].startswith(("cancel", "send"))):
         interrupted = {it["turn"] for it in case.events("reached")}
         raised = {it["key"] for it in case.events("raised") if it["turn"] == call["turn"]}
         turns = list(dict.fromkeys(it["turn"] for it in case.lines if "turn" in it))
@@ -128,3 +131,28 @@ def _check_effects(case: Case) -> Iterator[Violation]:
 
     if twice := [key for key, ids in jobs.items() if len(ids) > 1]:
         yield Violation("a job was stored twice", str(twice))
+
+
+def _check_output(case: Case) -> Iterator[Violation]:
+    """A call emits `[KEY, TURN, "begins"]` and `[KEY, TURN, "ends"]`. Only a dead job may show a part of that."""
+    model, is_done = case.model, case.status["state_name"] == "done"
+    keys = []
+    for step, values in shown(case.output).items():
+        key, turn, _ = values[0]
+        whole = [[key, turn, "begins"], [key, turn, "ends"]]
+        if values != (whole if is_done else whole[: len(values)]) or key in keys:
+            yield Violation("the output is not that of one call", f"{step}: {values}")
+        keys.append(key)
+
+        returns = [index for index, it in enumerate(case.lines) if it["event"] == "returned" and it["key"] == key]
+        calls = [
+            it["turn"] for it in case.lines[: min(returns, default=0)] if it["event"] == "call" and it["key"] == key
+        ]
+        if calls and turn != calls[-1]:
+            yield Violation("the output is not that of the saved call", f"{step}: {values}")
+
+    if is_done and (surplus := set(keys) - model.speakers):
+        yield Violation("surplus output", str(sorted(surplus)))
+    returned = {it["key"] for it in case.events("returned")}
+    if lost := (model.speakers & returned) - set(keys):
+        yield Violation("lost output", str(sorted(lost)))

@@ -1,6 +1,7 @@
 """Runs many cases at once. One signal interrupts a whole batch of jobs, each held at its own point."""
 
 import itertools
+import json
 import re
 import signal
 import socket
@@ -100,6 +101,9 @@ class _Runner:
         for case in self._unfinished(cases):
             case.status = self._site.status(case.job)
             self._site.node.http("POST", "/v1/jobs/cancel", {"ids": [case.job], "running": True})
+        for case in cases:
+            if '"emits"' in json.dumps(case.program):
+                case.output = self._site.events(case.job)
         if lease_s == _LEASE_S:
             for case in filter(check, cases):
                 self._note_losses(case, first)

@@ -14,6 +14,7 @@ RUN = {"body": [{"do": "run", "name": "a"}]}
 CATCH = {"body": [{"do": "try", "name": "try", "body": [DECLINED], "handler": RUN["body"]}]}
 RETHROW = {"body": [CATCH["body"][0] | {"rethrows": True}]}
 WRITE = {"body": [{"do": "run", "name": "a", "writes": True}]}
+EMIT = {"body": [{"do": "run", "name": "a", "emits": True}]}
 RACE = {"body": [{"do": "race", "name": "r", "racers": ["fast", "slow"]}]}
 CHILD = {"body": [{"do": "start", "name": "s"}]}
 
@@ -32,6 +33,7 @@ def rule_broken_by(program: dict, history: str, kind: str = "none", **status: ob
     case = Case(0, program, model, kind, dead_worker=1 if kind in ("kill", "stall") else None)
     case.lost_turns = {"1"} if kind == "chance" else set()
     case.expired_leases = status.pop("expired_leases", 0)
+    case.output = status.pop("output", [])
     case.status = {"state_name": "done", "result": {"outputs": model.result}} | status
 
     for text in filter(None, history.split(", ")):
@@ -106,8 +108,28 @@ def test_only_a_sleep_in_an_orphaned_branch_can_meet_another(kind, point, is_all
     assert (check(case) is None) is is_allowed
 
 
+@pytest.mark.parametrize(
+    ("output", "rule"),
+    [
+        ("a 1 begins, reset, a 2 begins, a 2 ends", None),
+        ("a 1 begins, a 2 begins, a 2 ends", "the output is not that of one call"),
+        ("a 2 begins", "the output is not that of one call"),
+        ("a 1 begins, a 1 ends", "the output is not that of the saved call"),
+        ("a 2 begins, a 2 ends, reset", "lost output"),
+        ("b 2 begins, b 2 ends", "surplus output"),
+    ],
+)
+def test_output(output, rule):
+    events = [
+        {"type": it if it == "reset" else "output", "step": "a", "value": it.split()} for it in output.split(", ")
+    ]
+    assert rule_broken_by(EMIT, "1 enter, 1 call a, 2 call a, 2 returned a", "kill", output=events) == rule
+
+
 def test_the_short_run_has_every_operation():
     table = json.dumps([draw(seed) for seed in SHORT_SEEDS])
-    operations = "run sleep sleep_until follow_up try repeat cursor loop together race start map wait cancel"
-    flags = "fails writes rethrows settles cancels drifts reuses in_transaction is_overdue"
+    operations = (
+        "run sleep sleep_until follow_up try repeat cursor loop together race start map wait cancel send receive"
+    )
+    flags = "fails writes rethrows settles cancels drifts reuses in_transaction is_overdue emits signals"
     assert [word for word in f"{operations} {flags}".split() if f'"{word}"' not in table] == []

@@ -20,7 +20,7 @@ from .model import Model
 from .rules import Case, Violation, check
 from .runner import KINDS, run
 
-SHORT_SEEDS = range(29, 49)
+SHORT_SEEDS = range(2, 22)
 LONG_SEEDS = range(1000, 3000)
 EXHAUSTIVE_SEEDS = range(100, 200)
 SEEDS_PER_TEST = 500
