@@ -40,6 +40,14 @@ def is_alive(pid: int) -> bool:
     return _directory_of(pid) is not None
 
 
+def is_stopped(pid: int) -> bool:
+    """After a SIGSTOP, the other threads of a process still run until one has handled it."""
+    try:
+        return all("State:\tT" in file.read_text() for file in Path(f"/proc/{pid}/task").glob("*/status"))
+    except OSError:
+        return False
+
+
 def _directory_of(pid: int) -> Path | None:
     """None if the process has ended, even if no parent has collected it."""
     try:

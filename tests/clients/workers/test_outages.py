@@ -1,8 +1,10 @@
 """A worker repeats no finished work when it is stalled, or when the broker cannot take that work."""
 
+import json
 import os
 import signal
 import sys
+import threading
 import time
 from contextlib import closing
 
@@ -11,7 +13,7 @@ import pytest
 from harness import until
 from harness.nodes import Node, request, running
 
-from .sites import Site, Worker, is_alive
+from .sites import Site, Worker, is_alive, is_stopped
 from .small_disk import SmallDisk
 
 JSON = {"Content-Type": "application/json"}
@@ -155,6 +157,32 @@ def test_a_job_whose_parent_is_stalled_begins_no_step_after_its_lease(shop):
     assert shop.names("began") == ["charge", "reserve"]
 
 
+def test_a_job_that_is_stalled_while_it_renews_its_lease_begins_no_step_after_that_lease(shop, proxy):
+    stalled = shop.serve()
+    shop.hold("charge.before")
+    job = shop.site.enqueue("order", [["charge"]])
+    pid = shop.wait_for("reached", "charge")["pid"]
+    other = shop.serve()
+    time.sleep(LEASE_S)
+    is_stalled = threading.Event()
+
+    def stall_at_renewal(data: bytes) -> None:
+        """The broker grants the renewal, but the job reads that only when the renewed lease has ended too."""
+        if b"extend=true" in data and not is_stalled.is_set():
+            stalled.process.send_signal(signal.SIGSTOP)
+            os.kill(pid, signal.SIGSTOP)
+            until(lambda: is_stopped(pid), interval_s=0.01)
+            is_stalled.set()
+
+    proxy.inspect = stall_at_renewal
+    shop.let_go("charge.before")
+    until(is_stalled.is_set)
+    shop.site.wait_for_end(job)
+    os.kill(pid, signal.SIGCONT)
+    time.sleep(1.5)
+    assert [line["worker"] for line in shop.site.records.lines("began")] == [other.number]
+
+
 @both_languages
 def test_a_job_that_outlasts_its_first_lease_begins_a_step_even_on_a_full_disk(shop):
     shop.serve()
@@ -276,6 +304,33 @@ def test_a_finished_step_outlasts_a_crash_of_its_process_on_a_full_disk(shop):
     shop.free_disk()
     assert shop.site.wait_for_end(job)["state_name"] == "done"
     assert shop.names("began") == ["charge"]
+
+
+@both_languages
+def test_the_parent_stores_a_later_step_with_a_higher_number_than_a_lost_save(shop, proxy):
+    """The lost save may yet arrive, and would replace the values of a save with the same number."""
+    saves = []
+
+    def lose_saves(data: bytes) -> int | None:
+        body = data.rpartition(b"\r\n\r\n")[2]
+        if not body.startswith(b'{"values":'):
+            return None
+        saves.append(json.loads(body))
+        return 0 if is_alive(pid) else None
+
+    shop.serve(lease_s=30)
+    job = shop.begin("order", [["charge", "ship"]], "charge", "ship")
+    pid = shop.wait_for("began", "charge")["pid"]
+    proxy.inspect = lose_saves
+    shop.finish("charge")
+    lost = until(lambda: saves)[0]
+    shop.finish("ship")
+    time.sleep(REPORTED_S)
+
+    os.kill(pid, signal.SIGKILL)
+    assert shop.site.wait_for_end(job)["state_name"] == "done"
+    assert shop.names("began") == ["charge", "ship"]
+    assert next(it for it in saves if it != lost)["number"] > lost["number"]
 
 
 @both_languages
