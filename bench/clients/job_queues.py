@@ -29,9 +29,9 @@ OURS = "MortarMQ"
 ROWS = {
     "TypeScript": [
         *["enqueue 1", "enqueue 64", "work 1", "work 10", "middleware 10", "work 100", "spread 10"],
-        *["result 1", "result 64", "flows 100", "steps 1000"],
+        *["ordered 10", "ordered 100", "result 1", "result 64", "flows 100", "steps 1000"],
     ],
-    "Python": ["enqueue 1", "enqueue 8", "work 1", "work 8", "middleware 8", "spread 8", "steps 1000"],
+    "Python": ["enqueue 1", "enqueue 8", "work 1", "work 8", "middleware 8", "spread 8", "ordered 8", "steps 1000"],
 }
 
 
@@ -44,6 +44,8 @@ class Load(NamedTuple):
     def compared(self) -> Load:
         if self.action == "steps":
             return self._replace(size=self.size // 10)
+        if self.action == "ordered":
+            return self._replace(action="work")
         return self._replace(queue=PEERS[self.language], action="work" if self.action == "middleware" else self.action)
 
 

@@ -13,6 +13,7 @@ const NAMES = times(action === "spread" ? 100 : 1, (number) => `job${number}`);
 const WINDOWS_MS = [500, seconds * 1000];
 const BACKLOG_MAX = 30_000 * seconds;
 const [PARENTS, CHILDREN] = [100, 100];
+const KEYS = 100;
 let done = 0;
 
 function times(length, make) {
@@ -32,7 +33,8 @@ function sumUp(results) {
 function openTasks() {
   const app = new App(`http://127.0.0.1:${port}`);
   if (action === "middleware") app.use(async (_job, next) => await next());
-  const tasks = NAMES.map((name) => app.task(name, handle));
+  const ordered = action === "ordered";
+  const tasks = NAMES.map((name) => app.task(name, { ordered }, handle));
 
   async function flow(_input, { step }) {
     const inputs = times(CHILDREN, () => INPUT);
@@ -48,7 +50,7 @@ function openTasks() {
   // The driver takes each line of the output for a mark.
   const logger = { ...console, info: () => {} };
   return {
-    enqueue: (number) => first[number % first.length].enqueue(INPUT),
+    enqueue: (number) => first[number % first.length].enqueue(INPUT, ordered ? { key: `key${number % KEYS}` } : {}),
     result: (job) => job.result(),
     work: (concurrency) => app.run({ concurrency, logger }),
   };

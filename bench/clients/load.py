@@ -21,7 +21,9 @@ INPUT = {"to": "x" * 240}
 NAMES = [f"job{number}" for number in range(100 if action == "spread" else 1)]
 WARM_UP_S = 0.3
 BACKLOG_MAX = 12_000 * seconds
-BATCH = 500
+KEYS = [f"key{number}" for number in range(100)]
+BATCH = 5000 if action == "ordered" else 500
+"""A request has the jobs of one key, so with small requests the backlog would be too short."""
 done: list[None] = []
 """One item for each job, because threads can append without a lock."""
 
@@ -50,10 +52,12 @@ def open_tasks() -> Queue:
     app = App(Client(f"http://127.0.0.1:{port}"))
     if action == "middleware":
         app.middleware(pass_through)
-    tasks = [app.task(name=name)(run_steps if action == "steps" else handle) for name in NAMES]
+    is_ordered = action == "ordered"
+    tasks = [app.task(name=name, ordered=is_ordered)(run_steps if action == "steps" else handle) for name in NAMES]
+    targets = [tasks[0].options(key=key) for key in KEYS] if is_ordered else tasks
     return Queue(
         lambda: tasks[0].enqueue(INPUT),
-        lambda: [task.enqueue_many([INPUT] * (BATCH // len(tasks))) for task in tasks],
+        lambda: [it.enqueue_many([INPUT] * (BATCH // len(targets))) for it in targets],
         lambda concurrency: TaskWorker(app, concurrency=concurrency).run(),
     )
 
