@@ -9,7 +9,7 @@ from contextlib import ExitStack, closing, suppress
 import pytest
 
 from harness import until
-from mortarmq import ConflictError, UnavailableError
+from mortarmq import ConflictError, InvalidRequestError, UnavailableError
 from mortarmq.tasks import App, DirectoryStore, Reject, ResultUnavailableError, step
 
 BIG = "x" * (3 << 20)
@@ -312,3 +312,18 @@ def test_a_directory_store_erases_nothing_outside_its_prefixes(tmp_path, prefix)
         store.erase(prefix)
     store.erase("absent/")
     assert (store.get("a/b"), store.get("a/c")) == (b"1", None)
+
+
+@pytest.mark.parametrize("name", ["shop", None])
+def test_stored_signal_for_a_job_of_another_app_is_refused(app, create, name):
+    @app.task
+    def approve() -> int:
+        return step.wait_for_signal("wait", "go", int)
+
+    job = approve.enqueue()
+    with pytest.raises(InvalidRequestError, match="belongs to another app"):
+        create(name=name, inline_bytes=0).job(job.id).signal("go", 1)
+
+    assert create(inline_bytes=0).job(job.id).signal("go", 2).accepted
+    app.drain()
+    assert job.result(0) == 2

@@ -90,6 +90,12 @@ class Registry:
             current = self._thread.client = client._to_async()
         return current
 
+    def owns(self, topic: str) -> bool:
+        """A sender need not define the task, so its topic's name may decide. Every task of Django has a dot."""
+        if topic in self.definitions:
+            return True
+        return topic.startswith(f"{self.name}.") if self.name else bool(self.backend) or "." not in topic
+
     def refuse_if_running(self, decorator: str, task: str | None = None) -> None:
         """Without a `task`, the decorator applies to all."""
         if any(task is None or task in served for served in self.runners.copy().values()):

@@ -9,6 +9,7 @@ from .._retry import Request, encode_json
 from ..errors import InvalidRequestError, JobConflictError
 from ..message import check_str
 from ._codec import encode_nested
+from ._registry import Registry
 
 NAME_BYTES_MAX = 200
 """The broker's limit on the name of a signal or a saved value."""
@@ -44,8 +45,17 @@ def send_signal(job_id: str, name: str, value: object) -> Operation[dict[str, An
         raise
 
 
-def read_key(job_id: str) -> Operation[str | None]:
-    body = yield Request("GET", f"/jobs/{segment('job', job_id)}/key", {"group": GROUP}, expected_field="key")
+def read_own_key(job_id: str, registry: Registry) -> Operation[str | None]:
+    """A worker refuses a reference to the values of another app, so such a signal would make the job dead."""
+    route = f"/jobs/{segment('job', job_id)}"
+    position = yield Request("GET", f"{route}/position", expected_field="topic")
+    if not registry.owns(topic := position["topic"]):
+        problem = f"the signal would go to this app's store, but the job {job_id} of {topic} belongs to another app"
+        error = InvalidRequestError(problem)
+        error.remedy = "Send it from an App with that app's name and store."
+        raise error
+
+    body = yield Request("GET", f"{route}/key", {"group": GROUP}, expected_field="key")
     return cast(str | None, body["key"])
 
 

@@ -15,7 +15,7 @@ from ..errors import ForbiddenError, Reject
 from . import _django
 from ._key import canonical
 from ._registry import Registry
-from ._signals import encode_signal, read_key, send_signal
+from ._signals import encode_signal, read_own_key, send_signal
 from ._status import read_progress
 from ._storage import Blobs, NoStoreError, is_packed
 from ._waiting import Steps, Wait, on_thread, run, run_async
@@ -223,7 +223,8 @@ class Job[R]:
         storage, value = self._registry.storage, encode_signal(name, value)
         is_inline = value is None or storage.store is None or storage.is_inline(len(encode_json(value).encode()))
         blobs: Blobs = {}
-        packed = storage.pack(value, None if is_inline else (yield from read_key(broker_id)), blobs)
+        key = None if is_inline else (yield from read_own_key(broker_id, self._registry))
+        packed = storage.pack(value, key, blobs)
         if blobs:
             yield from blocking(storage.put, blobs)
 
