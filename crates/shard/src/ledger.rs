@@ -6,7 +6,7 @@
 //! |---|---|---|
 //! | version | 1 | [`LEDGER_VERSION`]; an unknown version is rejected (P11) |
 //! | kind | 1 | 1 leased, 2 extended, 3 lease ended, 4 acked, 5 dead, 6 dropped, 7 redriven, 8 replayed, 12 rescheduled, 13 postponed, |
-//! | | | 14 dead by TTL, 15 dead by overflow, 16 saved, 17 signaled |
+//! | | | 14 dead by TTL, 15 dead by overflow, 16 saved, 17 signaled, 18 canceled while leased |
 //! | cause | 1 | leased, lease ended: its cause; dead: the last attempt's, 0 if rejected; dropped: reason number; else 0 |
 //! | group | 8 | the group's id |
 //! | first_seq, count | 8, 4 | the range of messages; up to 2³² − 1 in one dropped or replayed event |
@@ -121,6 +121,8 @@ pub enum LedgerKind {
     Saved,
     /// The job got a signal.
     Signaled,
+    /// The job was canceled while it ran. It is dropped when that lease ends.
+    Canceled,
 }
 
 impl LedgerKind {
@@ -200,6 +202,7 @@ impl LedgerEvent {
             LedgerKind::Dead(Death::Overflow) => (15, 0),
             LedgerKind::Saved => (SAVED, 0),
             LedgerKind::Signaled => (SIGNALED, 0),
+            LedgerKind::Canceled => (18, 0),
         };
         out.put_slice(&[LEDGER_VERSION, kind, cause]);
         out.put_u64(self.group.get());
@@ -251,6 +254,7 @@ impl LedgerEvent {
             15 => LedgerKind::Dead(Death::Overflow),
             SAVED => LedgerKind::Saved,
             SIGNALED => LedgerKind::Signaled,
+            18 => LedgerKind::Canceled,
             found => return Err(LedgerError::Field { field: "kind", found }),
         };
         Ok(Self {
@@ -416,7 +420,7 @@ mod tests {
         let redriven = LedgerEvent { kind: LedgerKind::Redriven, previous: DeliveryId::new(9), ..event(3, 0) };
         assert_eq!((redriven.encode()[1], LedgerEvent::decode(redriven.encode())), (7, Ok(redriven)));
         let mut bytes = event(3, 0).encode().to_vec();
-        for (kind, reason) in [(6, 10), (9, 0), (18, 0)] {
+        for (kind, reason) in [(6, 10), (9, 0), (19, 0)] {
             bytes[1..3].copy_from_slice(&[kind, reason]);
             assert!(LedgerEvent::decode(bytes.clone().into()).is_err(), "kind {kind}, reason {reason}");
         }

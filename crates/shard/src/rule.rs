@@ -272,6 +272,8 @@ rules! {
     ParentsKnowChildren, since 6;
     /// Before, a job could neither get signals nor emit output, and no leader read either.
     SignalsAndOutput, since 6;
+    /// Before, the ledger had no event for the cancel of a running job until its lease ended.
+    RunningCancelIsRecorded, since 6;
 
     // Version 6: safe defaults.
 

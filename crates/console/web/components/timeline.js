@@ -101,6 +101,8 @@ function list(subject, events) {
     if (subject.isTask && (event.stage === "extended" || isPostponement)) continue;
     // A signal wakes its job by rescheduling it.
     if (event.stage === "rescheduled" && events[index - 1]?.stage === "signaled") continue;
+    // The drop at the end of its lease replaces the cancel of a running job.
+    if (event.stage === "canceled" && events.slice(index).some(({ stage }) => stage === "dropped")) continue;
 
     const repeats = REPEATING.includes(event.stage) && runs.at(-1)?.event.stage === event.stage;
     runs.push({ event, times: 1 + ((repeats && runs.pop()?.times) || 0) });

@@ -168,6 +168,7 @@ fn ledger_event(state: &State, topic: &str, event: &LedgerEvent) -> TraceEvent {
         LedgerKind::Postponed => ("postponed", None),
         LedgerKind::Saved => ("saved", None),
         LedgerKind::Signaled => ("signaled", None),
+        LedgerKind::Canceled => ("canceled", None),
     };
     let detail = match (event.previous.get(), event.detail.as_str()) {
         // A result has its own grant and lifetime, so only the job's status shows it.

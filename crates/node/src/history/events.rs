@@ -23,6 +23,8 @@ pub(super) struct Feed {
     cursor: LedgerCursor,
     streams: Streams,
     next_number: u64,
+    /// Whether the job was canceled while it ran. The end of that lease is then no news.
+    is_canceled: bool,
     /// The newest runs. It has the last one however large that is, so that the id of a reader that has seen all can be verified.
     tail: VecDeque<Run>,
     tail_bytes: usize,
@@ -75,7 +77,9 @@ impl Feed {
     }
 
     fn translate(&mut self, event: &LedgerEvent, show: &mut impl FnMut(Content)) -> Result<(), LedgerError> {
+        self.is_canceled &= event.kind != LedgerKind::Replayed;
         let change = match event.kind {
+            _ if self.is_canceled => return Ok(()),
             LedgerKind::Saved => {
                 self.streams.add_save(SaveEvent::decode(&event.detail).ok_or(LedgerError::TooShort)?, show);
                 return Ok(());
@@ -92,6 +96,10 @@ impl Feed {
             LedgerKind::Acked => {
                 self.streams.succeed(show);
                 JobEvent::End(JobState::Done)
+            }
+            LedgerKind::Canceled => {
+                self.is_canceled = true;
+                JobEvent::End(JobState::Canceled)
             }
             LedgerKind::LeaseEnded(cause) if cause.counts() => JobEvent::State(JobState::Retrying),
             LedgerKind::Rescheduled if event.detail == DUE_NOW => JobEvent::State(JobState::Pending),

@@ -96,7 +96,7 @@ impl Page {
     }
 
     fn add(&mut self, run: &Run, number: u64, event: JobEvent, bytes: usize) {
-        // The ledger records a postponement, or the cancel of a running job, as a release and then the new state.
+        // The ledger records a postponement, or the drop of a job after its last run, as a release and then the new state.
         if run.commit_index == self.last_commit_index && matches!(event, JobEvent::State(_) | JobEvent::End(_)) {
             self.events.pop_if(|(_, last)| *last == JobEvent::State(JobState::Pending));
         }

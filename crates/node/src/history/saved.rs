@@ -95,7 +95,8 @@ impl HistoryRead {
     ) -> Result<Result<SavedValues, Failure>, HistoryError> {
         let mut bytes_left = pass.values.bytes().min(max_bytes.unwrap_or(u64::MAX));
         if bytes_left > RESPONSE_BYTES_MAX {
-            let amount = format!("more than {RESPONSE_BYTES_MAX} bytes: read its values in pages, with max_bytes");
+            let amount =
+                format!("more than {RESPONSE_BYTES_MAX} bytes: read its values by name, or in pages with max_bytes");
             return Ok(Err(too_large(&amount)));
         }
 
@@ -189,7 +190,7 @@ impl Saves {
             LedgerKind::Replayed => pass.begin(Start::Replay { commit_index: event.commit_index.get() }),
             LedgerKind::Leased(_) => pass.delivery = None,
             LedgerKind::Signaled => pass.signals.add(place, event)?,
-            LedgerKind::Acked | LedgerKind::Dropped(_) => pass.signals.close(),
+            LedgerKind::Acked | LedgerKind::Canceled | LedgerKind::Dropped(_) => pass.signals.close(),
             LedgerKind::Saved => {
                 let save = SaveEvent::decode(&event.detail).ok_or(LedgerError::TooShort)?;
                 self.add_save(place, event.first_delivery, save);

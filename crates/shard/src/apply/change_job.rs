@@ -110,6 +110,7 @@ pub(super) fn change_message(
     };
     let detail = delay.map(|delay| due_in(delay.ms)).unwrap_or_default();
 
+    let records_cancel = state.has(Rule::RunningCancelIsRecorded);
     let now = state.group_now(id);
     let number = partition.index();
     let rules = state.rules(&state.groups[&id], number);
@@ -119,9 +120,9 @@ pub(super) fn change_message(
     let happened = if let Some(delay) = delay {
         own.reschedule(seq, delay, &rules, &index, now)?;
         Some(without_delivery(LedgerKind::Rescheduled, seq, &detail))
-    } else if (action == JobAction::CancelRunning && own.cancel_leased(seq))
-        || (action == JobAction::CancelAfterRun && own.cancel_after_run(seq))
-    {
+    } else if action == JobAction::CancelRunning && own.cancel_leased(seq) {
+        records_cancel.then_some(without_delivery(LedgerKind::Canceled, seq, ""))
+    } else if action == JobAction::CancelAfterRun && own.cancel_after_run(seq) {
         None
     } else {
         let previous = own.cancel(seq, &index, now)?;

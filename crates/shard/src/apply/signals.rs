@@ -1,6 +1,6 @@
 //! `SignalJob`, and the wait for a signal. The value goes to the ledger, so the state only makes sure that its job runs and looks there.
 
-use mortarmq_delivery::{JobState, Refused};
+use mortarmq_delivery::Refused;
 use mortarmq_types::{DeliveryId, mutant};
 
 use super::record::record;
@@ -15,13 +15,9 @@ use crate::state::State;
 /// Only the ledger knows whether a settled job is dead, and so may yet use the signal. Its reader ignores one that came after the end.
 pub(super) fn apply(state: &mut State, signal: &SignalJob, effects: &mut Vec<Effect>) -> Result<Outcome, Refusal> {
     let SignalJob { topic, ref group, partition, seq, ref detail } = *signal;
-    let status = state.job(topic, group, partition, seq, state.time)?;
+    state.job(topic, group, partition, seq, state.time)?;
     let job = Parent { group: change_job::group_or_queue(state, topic, group)?, partition, seq };
 
-    // The ledger has no event for a cancel until the lease ends, so the reader could not tell.
-    if status.state == JobState::Canceled {
-        return Ok(Outcome::Done);
-    }
     match begin(state, job) {
         Ok(()) | Err(Refused::Settled) => {}
         Err(Refused::Full) => return Err(change_job::deferrals_full(state, partition)),

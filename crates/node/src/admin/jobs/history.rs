@@ -59,7 +59,8 @@ pub(super) fn add(
             | LedgerKind::Rescheduled
             | LedgerKind::Postponed
             | LedgerKind::Saved
-            | LedgerKind::Signaled => {}
+            | LedgerKind::Signaled
+            | LedgerKind::Canceled => {}
         }
     }
 

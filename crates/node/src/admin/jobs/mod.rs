@@ -261,7 +261,7 @@ impl Admin {
         let mut needs_read = has_history(status);
         let is_dropped = status.state == DeliveryState::Settled && !matches!(action, JobAction::Reschedule { .. });
         if status.state == DeliveryState::Canceled {
-            // The ledger has no event for it until its lease ends.
+            // The ledger records its end only with that of its lease.
             self.waiters.wake_jobs(job.topic, job.partition, job.seq..job.seq.next());
         } else if code == JobCode::Done && is_dropped {
             history::set_dropped(&mut response.view, DropReason::Canceled);

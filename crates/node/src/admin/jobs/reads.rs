@@ -18,8 +18,8 @@ use crate::write::waiter::Job;
 pub(crate) struct PendingHistory {
     requester: Requester,
     job: JobKey,
-    /// The job's state when the query arrived.
-    state: JobState,
+    /// Whether the job was settled when the query arrived.
+    is_settled: bool,
     /// Whether the query is also among the waiters, and so takes no empty page of events.
     is_waiting: bool,
 }
@@ -48,15 +48,16 @@ impl Admin {
         // A purge settles its messages at once, but records their ends over several commits.
         let is_repositioning =
             group.is_some_and(|id| state.groups[&id].partitions[job.partition.index()].is_repositioning());
+        let is_settled = status.state == JobState::Settled && !is_repositioning;
         let read = HistoryRead {
             job: key,
             selection,
-            is_settled: status.state == JobState::Settled && !is_repositioning,
+            is_settled,
             has_size_limit: state.retention(&state.topics[&job.topic]).bytes > 0,
             histories: self.histories.clone(),
         };
         let ticket = engine.read(engine.base.segments.last_ticket(), ReadJob::History(read));
-        self.history_reads.insert(ticket, PendingHistory { requester, job: key, state: status.state, is_waiting });
+        self.history_reads.insert(ticket, PendingHistory { requester, job: key, is_settled, is_waiting });
         Ok(())
     }
 
@@ -96,7 +97,7 @@ fn within_retention(
     };
     let kept = &found.partitions[partition.index()].kept;
     let has_aged = base.state().past_retention(topic, partition, base.time())(seq);
-    let is_over = has_aged || (pending.state == JobState::Settled && seq < kept.history_from);
+    let is_over = has_aged || (pending.is_settled && seq < kept.history_from);
 
     if let QueryResponse::Saved(saved) = &mut response {
         if has_aged {
@@ -106,8 +107,6 @@ fn within_retention(
     } else if let QueryResponse::Signals(signals) = &mut response {
         if is_over {
             signals.signals.clear();
-        }
-        if is_over || pending.state == JobState::Canceled {
             signals.closed = Some(SignalsClosed::Ended);
         }
     } else if is_over {

@@ -190,7 +190,8 @@ impl Record {
             | LedgerKind::Replayed
             | LedgerKind::Postponed
             | LedgerKind::Saved
-            | LedgerKind::Signaled => {}
+            | LedgerKind::Signaled
+            | LedgerKind::Canceled => {}
         }
     }
 

@@ -344,7 +344,8 @@ impl Witness {
             | LedgerKind::Rescheduled
             | LedgerKind::Postponed
             | LedgerKind::Saved
-            | LedgerKind::Signaled => return,
+            | LedgerKind::Signaled
+            | LedgerKind::Canceled => return,
         };
         if self.live(seq).map(|seen| seen.id) != Some(id) {
             self.broken.insert("P6 settled is final");

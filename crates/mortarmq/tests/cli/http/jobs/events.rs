@@ -155,8 +155,9 @@ fn waiting_reader_gets_the_next_event_and_nothing_after_a_cancel() {
     assert!(started.elapsed() < Duration::from_secs(9), "only the end of its wait woke the reader");
 
     mail.post("/jobs/0/0/cancel?running=true", "").expect(200);
+    assert_eq!(reader.page(&mail, "0s"), ["end canceled"], "the worker may be silent for long");
     emit(&mail, &message, 1, Some("next"), &["b"]).expect(410);
-    assert_eq!(reader.page(&mail, "5s"), ["end canceled"]);
+    assert!(reader.page(&mail, "0s").is_empty() && reader.has_ended);
 }
 
 #[test]

@@ -332,6 +332,7 @@ impl Task {
             LedgerKind::Extended
             | LedgerKind::Saved
             | LedgerKind::Signaled
+            | LedgerKind::Canceled
             | LedgerKind::Postponed
             | LedgerKind::Rescheduled
             | LedgerKind::Replayed => {}
