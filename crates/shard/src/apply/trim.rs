@@ -122,7 +122,9 @@ fn pass(
     steps.left -= 1;
     let passed = group.partitions.make(partition.index());
     let first = expired.partition_point(|seq| *seq < passed.kept_from());
-    let runs = expired[first..].iter().flat_map(|seq| [(DropReason::Retention, *seq), (DropReason::Ttl, seq.next())]);
+    // A job that has begun has no TTL, so only a retention limit can have reached it.
+    let expired = Vec::from_iter(expired[first..].iter().copied().filter(|seq| !passed.has_begun(*seq)));
+    let runs = expired.iter().flat_map(|seq| [(DropReason::Retention, *seq), (DropReason::Ttl, seq.next())]);
     for (reason, end) in runs.chain([(DropReason::Retention, below)]) {
         passed.trim_as(reason, end, found.last_seq, &found.facts(), &mut steps.left, &mut steps.affected);
         steps.left = steps.left.saturating_sub(u32::from(reason == DropReason::Ttl));

@@ -45,7 +45,8 @@ fn play(seed: u64) {
         let ranges = (0..history.topic().partitions.len()).map(|it| history.range(Partition::from_index(it))).collect();
         let commands = [history.any_command(), history.any_command(), Command::Evict(Evict { topic: TOPIC, ranges })];
         for command in &commands[..history.rng.between(1, 3) as usize] {
-            check_ends(&history.run(command), &mut signaled);
+            let has_size_limit = history.topic().settings.get(Setting::RetentionBytes) > 0;
+            check_ends(&history.run(command), has_size_limit, &mut signaled);
         }
 
         // Any other end can also come with a publish, or with the passing of time.
@@ -82,7 +83,7 @@ fn signal(history: &mut History) -> Option<(Partition, Seq)> {
     (is_stored && !before.0.has_ended()).then_some((partition, seq))
 }
 
-fn check_ends(applied: &Applied, signaled: &mut BTreeSet<(Partition, Seq)>) {
+fn check_ends(applied: &Applied, has_size_limit: bool, signaled: &mut BTreeSet<(Partition, Seq)>) {
     for effect in &applied.effects {
         let Effect::Ledger(ledger) = effect else { continue };
         let (partition, event) = (ledger.partition, &ledger.event);
@@ -94,7 +95,7 @@ fn check_ends(applied: &Applied, signaled: &mut BTreeSet<(Partition, Seq)>) {
             event.kind,
             LedgerKind::Dropped(DropReason::Ttl | DropReason::Overflow | DropReason::Superseded)
                 | LedgerKind::Dead(Death::Expired | Death::Overflow)
-        );
+        ) || (event.kind == LedgerKind::Dropped(DropReason::Retention) && !has_size_limit);
         let ended = (partition, event.first_seq)..(partition, event.first_seq.plus(event.count.into()));
         let ended = Vec::from_iter(signaled.extract_if(ended, |_| true));
         assert!(!is_forbidden || ended.is_empty(), "P4: {ended:?} had a signal, but ended as {:?}", event.kind);
