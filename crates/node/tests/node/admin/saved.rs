@@ -1,6 +1,6 @@
 //! Reads of a long history: what they cost, and that the cached summaries give what the ledger has.
 
-use mortarmq_calls::{JobAddress, SavedValues, queries};
+use mortarmq_calls::{ErrorCode, JobAddress, SavedValues, queries};
 use mortarmq_node::{AdminOperation, Delivery, QueryResponse};
 use mortarmq_shard::SettleKind;
 use mortarmq_shard::command::Rewind;
@@ -88,6 +88,20 @@ fn address() -> JobAddress {
 
 const fn value<'a>(name: &'a str, json: &'a str) -> SaveEvent<'a> {
     SaveEvent::Value(SavedValue { number: 0, name, json })
+}
+
+#[test]
+fn burst_of_signals_fills_no_more_than_one_batch() {
+    let Job { mut rig, .. } = Job::new(&json!({}));
+    let queries = 1000..1012;
+    for query in queries.clone() {
+        let detail = format!("{query}\n{}", "7".repeat(1 << 20));
+        rig.node.handle_admin(rig.now, query, AdminOperation::Signal { job: address(), detail });
+    }
+    rig.advance(10).unwrap();
+
+    let refusals = Vec::from_iter(queries.map(|query| rig.queries[&query].result.as_ref().err().map(|it| it.code)));
+    assert_eq!(refusals, [[None; 4], [Some(ErrorCode::Backpressure); 4], [Some(ErrorCode::Backpressure); 4]].concat());
 }
 
 #[test]

@@ -4,9 +4,8 @@ use serde_json::{Value, json};
 
 use super::steps::{save, send_save};
 use super::{HOUR_MS, assert_due_in, enqueue, queue, status, trace};
-use crate::http::LONG;
 use crate::http::client::{Response, Topic, assert_fields, column, handle};
-use crate::support::{Cluster, wait_for};
+use crate::support::Cluster;
 
 fn signal(topic: &Topic, job: &str, name: &str, body: &str) -> Response {
     topic.api.send("POST", &format!("{job}/signals/{name}"), body)
@@ -38,7 +37,7 @@ fn first_signal_of_a_name_wins_however_early() {
     node.nodes[0].kill();
     node.serve(&[0]);
     let message = mail.take("wait=5s");
-    assert_fields(&signals(&mail, "name=a/b")[0], json!({"value": first, "bytes": 15, "used_by": null}));
+    assert_fields(&signals(&mail, "name=a/b")[0], json!({"value": first, "bytes": 15}));
     assert_eq!(signals(&mail, "name=a"), json!([]));
 
     mail.settle(&message, "").expect(204);
@@ -179,23 +178,6 @@ fn invalid_signal_stores_nothing() {
 
     signal(&mail, &job, &"n".repeat(200), &largest).expect(200);
     assert_eq!(signals(&mail, "")[0]["bytes"], 1 << 20);
-}
-
-#[test]
-#[ignore = "slow"]
-fn burst_of_large_signals_fits_the_links_between_nodes() {
-    let cluster = Cluster::serving(3, &[]);
-    let mail = cluster.apis[0].create("mail", json!({"partitions": 1}));
-    let job = enqueue(&mail);
-    let value = json!("x".repeat(1_000_000)).to_string();
-
-    std::thread::scope(|scope| {
-        for number in 0..100 {
-            let (api, route, value) = (&cluster.apis[number % 3], format!("{job}/signals/{number}"), &value);
-            scope.spawn(move || wait_for(LONG, || (api.send("POST", &route, value).status == 200).then_some(())));
-        }
-    });
-    assert_eq!(signals(&mail, "").as_array().unwrap().len(), 100);
 }
 
 #[test]

@@ -71,7 +71,7 @@ fn each_item_and_topic_fails_by_itself() {
     let settle = json!([
         item(&held[1], "release", json!({"reason": "ignored"})),
         item(&held[1], "postpone", json!({})),
-        item(&held[1], "ack", json!({"result": "x".repeat(70_000)})),
+        item(&held[1], "ack", json!({"result": "x".repeat(1 << 20)})),
         item(&json!({"topic": "mail", "receipt_handle": "?"}), "ack", json!({})),
         elsewhere,
         item(&held[0], "ack", json!({})),
