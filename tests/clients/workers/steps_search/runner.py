@@ -96,6 +96,8 @@ class _Runner:
         else:
             self._enqueue(list(self._running))
         self._wait_until_ended()
+        # After a kill, its declaration would stay in force, and give the next batch its long lease.
+        self._worker.stop()
         self._worker.destroy()
 
         for case in self._unfinished(cases):
