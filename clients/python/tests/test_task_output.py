@@ -281,3 +281,19 @@ def test_a_reader_outlasts_an_outage_but_not_retention(stub):
         seen.extend(it.id for it in app.job("a").events())
     assert seen == ["1", "2"]
     assert ["after=1" in path for path, _ in stub.requests] == [False, True, True, True, False]
+
+
+def test_a_retry_that_reports_progress_counts_its_output_once(app):
+    @app.task
+    def job() -> None:
+        if current_job().attempt == 1:
+            raise ValueError
+        say(*["x" * 1_000_000] * 9, "sent")
+        next(it for it in handle.events() if it.value == "sent")
+        step.progress(1)
+        next(it for it in handle.events() if it.type == "progress")
+        say("last")
+
+    handle = job.enqueue()
+    app.drain(skip_delays=True, raise_errors=False)
+    assert stream(handle)[9:] == [(None, "sent"), (None, "last")]

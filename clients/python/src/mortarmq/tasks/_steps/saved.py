@@ -275,7 +275,8 @@ class SavedValues(Values):
             newest = self._read(max_bytes=_FIRST_READ_BYTES)
             with self._lock:
                 self._count, self._size = newest["names"], newest["bytes"]
-                self._output.earlier_bytes = newest.get("output_bytes", 0)
+                # The output that this run has saved would count twice.
+                self._output.earlier_bytes = 0 if self._output.confirmed else newest.get("output_bytes", 0)
                 self._add(newest["values"])
                 self._unreached = {it for it in newest["values"] if not NO_STEP.fullmatch(it)}
                 if newest["partial"] and not self._unreached:
