@@ -3,6 +3,7 @@
 import asyncio
 import hashlib
 import threading
+import time
 from collections import Counter
 from contextlib import ExitStack, closing, suppress
 
@@ -10,6 +11,7 @@ import pytest
 
 from harness import until
 from mortarmq import ConflictError, InvalidRequestError, UnavailableError
+from mortarmq._dispatcher.state import STOP_TIMEOUT
 from mortarmq.tasks import App, DirectoryStore, Reject, ResultUnavailableError, step
 
 BIG = "x" * (3 << 20)
@@ -327,3 +329,43 @@ def test_stored_signal_for_a_job_of_another_app_is_refused(app, create, name):
     assert create(inline_bytes=0).job(job.id).signal("go", 2).accepted
     app.drain()
     assert job.result(0) == 2
+
+
+@pytest.mark.parametrize("first", ["run", "wait"])
+def test_a_slow_store_does_not_change_the_winner_of_a_race(create, store, first):
+    app, winners = create(inline_bytes=500), []
+    large = app.task(lambda: "x" * 1000, name="large")
+    child = large.enqueue()
+    app.drain()
+
+    @app.task
+    async def race() -> None:
+        fast = step.arun("fast", large) if first == "run" else step.await_("fast", child)
+        racers = [asyncio.create_task(it) for it in (fast, step.arun("slow", asyncio.sleep, 0.5))]
+        done, _ = await asyncio.wait(racers, return_when=asyncio.FIRST_COMPLETED)
+        winners.append(racers.index(done.pop()))
+        await asyncio.gather(*racers)
+        await step.asleep("nap", 1000)
+
+    race.enqueue()
+    app.drain()
+    get = store.get
+    store.get = lambda path: time.sleep(3) or get(path)
+    app.drain(skip_delays=True)
+    assert winners == [0, 0]
+
+
+@pytest.mark.parametrize("method", ["get", "put"])
+def test_an_outage_costs_none_of_many_async_jobs_an_attempt(app, store, serve, method, caplog):
+    @app.task(timeout=1, max_attempts=1)
+    async def echo(index: int) -> int:
+        return index
+
+    jobs = [echo.enqueue(it) for it in range(40)]
+    store.broken = {method}
+    serve(app, concurrency=len(jobs))
+    until(lambda: store.failures)
+    time.sleep(2.5 + (STOP_TIMEOUT if method == "put" else 0))
+    store.broken.clear()
+    assert [it.result(30) for it in jobs] == list(range(40))
+    assert "has not stopped" not in caplog.text

@@ -46,7 +46,9 @@ class Outcomes:
             try:
                 execution.check_result(result := execution.call())
             finally:
-                _close_steps(execution)
+                if execution.steps:
+                    _report_return(execution)
+                    _close_steps(execution)
             if execution.output_error:
                 raise execution.output_error
             self._report_rejection(execution)
@@ -74,13 +76,12 @@ class Outcomes:
                 execution.check_result(result := await execution.call_async())
             finally:
                 if execution.steps:
-                    await asyncio.wrap_future(self._commit_threads.submit(_close_steps, execution))
+                    await self._on_thread(execution, _close_steps, execution)
             if execution.output_error:
                 raise execution.output_error
             self._report_rejection(execution)
             if _needs_writes(execution, result):
-                commit = self._commit_threads.submit(copy_context().run, self._commit, execution, result)
-                return await asyncio.wrap_future(commit)
+                return await self._on_thread(execution, self._commit, execution, result)
             return _end(execution, result)
         except BaseException as error:
             settlement = self._failure(execution, error)
@@ -101,6 +102,11 @@ class Outcomes:
             with suppress(asyncio.CancelledError):
                 await asyncio.sleep(OUTAGE_PAUSE)
         return settlement
+
+    async def _on_thread[T](self, execution: Execution, function: Callable[..., T], *arguments: object) -> T:
+        """An outage can occupy all threads, and the wait for one must not count toward the job's timeout."""
+        _report_return(execution)
+        return await asyncio.wrap_future(self._commit_threads.submit(copy_context().run, function, *arguments))
 
     def _commit(self, execution: Execution, result: object) -> Settlement:
         context = execution.function_context or copy_context()
@@ -168,15 +174,16 @@ def _needs_writes(execution: Execution, result: object) -> bool:
     return (may_be_stored or has_output) and not execution.suspension
 
 
-def _close_steps(execution: Execution) -> None:
-    if (steps := execution.steps) is None:
-        return
-
-    # They refer to the execution, and so would keep the job's memory until a garbage collection.
-    execution.steps = None
+def _report_return(execution: Execution) -> None:
     # A stopped job may still have a call on a thread, which the dispatcher must be able to end.
     if not execution.was_stopped:
         execution.report_return()
+
+
+def _close_steps(execution: Execution) -> None:
+    # They refer to the execution, and so would keep the job's memory until a garbage collection.
+    steps, execution.steps = execution.steps, None
+    assert steps is not None
     steps.close()
 
 

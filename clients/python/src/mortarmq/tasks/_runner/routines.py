@@ -6,6 +6,7 @@ import inspect
 import itertools
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
+from contextvars import copy_context
 from typing import Any
 
 from ..._dispatcher.logs import JobLog
@@ -16,6 +17,7 @@ from ...message import Publish
 from .._definition import Definition
 from .._registry import Registry
 from .._storage import packed_in
+from .._waiting import on_thread, run_async
 from ..listing import UNSEEN_CAUSES, DeadJob
 from ..middleware import Middleware, RunningJob, provided_parameters
 from .chain import Chain
@@ -48,7 +50,9 @@ class TaskRoutine:
     async def call_async(self, execution: Execution) -> object:
         self._check_project(execution)
         if packed := packed_in(execution.message.value):
-            execution.message.value = await asyncio.to_thread(read_own, execution, packed)
+            # In an outage, the job's timeout would pass in the queue of the event loop's executor.
+            read = functools.partial(copy_context().run, read_own, execution, packed)
+            execution.message.value = await run_async(on_thread(read))
         return await self._chain.call_async(execution)
 
     def encode_result(self, result: object) -> object:

@@ -99,8 +99,9 @@ class AttemptSteps(Steps):
         elif saved["$step"] == "canceled":
             await wait_for_cancel(step, saved["ms"])
         else:
-            outcomes = await step.offload(get_outcomes, self.values, step, saved)
-            stored = await self._read_results(step, jobs, outcomes)
+            with self.order.reading():
+                outcomes = await step.offload(get_outcomes, self.values, step, saved)
+                stored = await self._read_results(step, jobs, outcomes)
             # An earlier run has gone on with this result, so an error in its place could change the job's path.
             if missing := next((it for it in stored.values() if isinstance(it, Reject)), None):
                 raise missing

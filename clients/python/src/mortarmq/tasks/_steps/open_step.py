@@ -174,7 +174,8 @@ class OpenStep:
         """Reads the parts of a tagged record that are in the store."""
         if saved is MISSING or not has_packed(saved):
             return saved
-        return await self.offload(self.steps.values.stored.unpack, saved)
+        with self.steps.order.reading():
+            return await self.offload(self.steps.values.stored.unpack, saved)
 
     async def read(self, name: str) -> Any:
         values = self.steps.values

@@ -14,8 +14,8 @@ import secrets
 import threading
 import time
 from collections import defaultdict
-from collections.abc import AsyncIterator, Callable, Hashable
-from contextlib import asynccontextmanager
+from collections.abc import AsyncIterator, Callable, Hashable, Iterator
+from contextlib import asynccontextmanager, contextmanager
 from typing import TYPE_CHECKING, Any, NotRequired, TypedDict
 
 from .saved import MISSING
@@ -94,6 +94,11 @@ class Order:
         self._waited = 0.0
         """For how long overdue results have been held since one was let go."""
         self._looked_at = 0.0
+        self._reads = 0
+        """The reads of saved results that are in progress."""
+        self._reading_since = 0
+        self._reading_ms = 0
+        """For how long there have been any, before `_reading_since`."""
         self._waiters: defaultdict[Hashable, list[OpenStep]] = defaultdict(list)
         self._lock = threading.RLock()
 
@@ -179,6 +184,21 @@ class Order:
         finally:
             with self._lock:
                 self._stop_awaiting(loop)
+
+    @contextmanager
+    def reading(self) -> Iterator[None]:
+        """Surrounds a read of a saved result. A store may take long, and no other result is overdue for that reason."""
+        with self._lock:
+            if not self._reads:
+                self._reading_since = self.elapsed_ms
+            self._reads += 1
+        try:
+            yield
+        finally:
+            with self._lock:
+                self._reads -= 1
+                if not self._reads:
+                    self._reading_ms += self.elapsed_ms - self._reading_since
 
     async def hold_new_result(self, step: OpenStep) -> None:
         """Returns when all that came before it in an earlier run has happened again."""
@@ -369,7 +389,8 @@ class Order:
 
     def _is_let_go(self, step: OpenStep, position: Position) -> bool:
         """Gives up on steps that the function does not begin. Neither a stall nor a long replay is a sign of that."""
-        if step in self._holding and (self._is_obsolete or self.elapsed_ms > position["ms"]):
+        is_overdue = self._is_obsolete or self.elapsed_ms - self._reading_ms > position["ms"]
+        if step in self._holding and is_overdue and not self._reads:
             before, self._looked_at = self._looked_at, time.monotonic()
             self._waited += min(self._looked_at - before, _STALL)
 
