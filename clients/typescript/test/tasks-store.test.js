@@ -373,3 +373,22 @@ test("a directory store keeps whole files inside its directory", async (t) => {
   for (const path of ["", "/", "../../outside", "app/../"]) await assert.rejects(store.erase(path), RangeError);
   assert.equal(readFileSync(join(root, "../../outside"), "utf8"), "kept");
 });
+
+test("a slow store does not change the winner of a race against a timer", async () => {
+  let delayMs = 0;
+  const { app } = newApp({ inlineBytes: 500, before: () => sleep(delayMs) });
+  const winners = [];
+  const task = app.task("task", async (_input, { step }) => {
+    const slow = step.run("slow", () => sleep(600, "slow"));
+    await step.run("large", () => "x".repeat(1000));
+    winners.push(await Promise.race([slow, sleep(50, "timer")]));
+    await step.run("next", () => {});
+    await slow;
+    await step.sleep("nap", HOUR_MS);
+  });
+  await task.enqueue();
+  await app.drain();
+  delayMs = 2500;
+  await app.drain({ skipDelays: true });
+  assert.deepEqual(winners, ["timer", "timer"]);
+});

@@ -41,6 +41,8 @@ export class Turn {
   /** That of the names in the loop's round to which it belongs. */
   readonly prefix: string;
   openedAt = performance.now();
+  /** The `#readingMs` of its `Turns` at that time. */
+  readingMsBefore = 0;
   /** The number of results that the function had got before this step began. */
   handovers = 0;
   overlaps = false;
@@ -70,6 +72,7 @@ export class Turn {
   /** A later run skips the rounds of a loop, so its last turn must stand for all the time since its `first`. */
   extendBackTo(first: Turn): void {
     this.openedAt = first.openedAt;
+    this.readingMsBefore = first.readingMsBefore;
     this.overlaps ||= first.overlaps;
     this.begun = first.begun;
     this.saved = first.saved;
@@ -88,6 +91,9 @@ export class Turns {
   readonly #open = new Set<Turn>();
   /** Those that do not know yet whether they are saved. Any of them may have to come first. */
   readonly #reading = new Set<Turn>();
+  /** For how long those have held up all results, as with a slow store. No result is overdue for that reason. */
+  #readingMs = 0;
+  #readingSince: number | undefined;
   /** The saved results that the function does not have yet, by number. */
   readonly #replayed: Turn[] = [];
   /** The new results that get their numbers once no saved one is left. */
@@ -135,6 +141,7 @@ export class Turns {
   open(name: string, prefix: string): Turn {
     const turn = new Turn(name, prefix);
     turn.handovers = this.#handovers;
+    turn.readingMsBefore = this.#readingMs;
     turn.overlaps = this.#open.size > 0;
     [turn.hasOvertaken, this.#hasChangedOrder] = [this.#hasChangedOrder, false];
     if (this.#open.size === 1) for (const other of this.#open) other.overlaps = true;
@@ -321,7 +328,12 @@ export class Turns {
   readonly #advance = (): void => {
     this.#cancelSuspension?.();
     clearTimeout(this.#holdTimer);
-    if (this.#reading.size > 0) return;
+    if (this.#reading.size > 0) {
+      this.#readingSince ??= performance.now();
+      return;
+    }
+    if (this.#readingSince !== undefined) this.#readingMs += performance.now() - this.#readingSince;
+    this.#readingSince = undefined;
 
     if (this.#open.size > this.#paused.size) this.#advanceResults();
     if (this.#open.size > this.#paused.size || this.#busy > 0) return;
@@ -354,7 +366,8 @@ export class Turns {
     if (turn.overlaps && this.#isReacting) return false;
     if (!this.isHeld(turn)) return true;
 
-    const leftMs = turn.openedAt + (turn.saved?.ms ?? 0) + HOLD_MARGIN_MS / 2 ** this.#misses - performance.now();
+    const openMs = performance.now() - turn.openedAt - (this.#readingMs - turn.readingMsBefore);
+    const leftMs = (turn.saved?.ms ?? 0) + HOLD_MARGIN_MS / 2 ** this.#misses - openMs;
     if (leftMs <= 0) {
       this.#misses++;
       turn.saved = undefined;
