@@ -2,6 +2,7 @@
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
+import { setTimeout as sleep } from "node:timers/promises";
 
 import { App, SignalTimeoutError } from "mortarmq/tasks";
 import { withSignals } from "mortarmq/testing";
@@ -233,4 +234,33 @@ test("a direct call gets supplied signals, and waits for no other", async () => 
   assert.deepEqual(await withSignals({ go: new Date(0) }, () => task(0)), ["fast", "1970-01-01T00:00:00.000Z"]);
   assert.deepEqual(await task(HOUR_MS), ["fast", "late"]);
   await assert.rejects(task(0), /would wait for ever for the signal "go"; supply it through `withSignals`/);
+});
+
+test("a wait that loses the last race of its round leaves the signal to the next round", async (t) => {
+  const hasWorked = gate();
+  // The first wait gets its signal only when its rival has ended.
+  const own = await proxied(t, (url) => url.includes("signals?") && hasWorked);
+  const { app, task } = define(
+    (step) =>
+      step.loop("work", 0, async (round) => {
+        const stop = step.waitForSignal("stop", "stop");
+        const winner = await Promise.race([stop, step.run("page", () => (round === 0 ? null : sleep(1000)))]);
+        hasWorked.open();
+        return winner === "stop" ? step.done(round) : round + 1;
+      }),
+    { app: new App(own, { logger: newLogger() }) },
+  );
+  const job = await task.enqueue();
+  await job.signal("stop", "stop");
+  await app.drain();
+  assert.equal(await job.result(SOON), 1);
+});
+
+test("a loop cannot use a signal in each round, even if a wait before it has used that too", async () => {
+  const { app, task } = define(async (step) => {
+    await step.waitForSignal("first", "go");
+    await step.loop("chat", 0, async (round) => (await step.waitForSignal("next", "go"), round ? step.done() : 1));
+  });
+  await (await task.enqueue()).signal("go");
+  await assert.rejects(app.drain(), /an earlier round of a loop has used the signal "go"/);
 });

@@ -277,6 +277,23 @@ export class Run {
   }
 
   /**
+   * As `complete`, for a value that its save uses up. The save follows the handover and precedes the next step, so that
+   * a step that has lost the last race of its round leaves the value to a later round.
+   */
+  async consume(turn: Turn, { form, value, ...options }: Result): Promise<Ending> {
+    const { scope } = this;
+    await this.turns.end(turn);
+    await this.turns.handOver(turn);
+    if (scope.hasEnded) return forever();
+
+    this.saved.setForm(turn.name, { ...form, order: turn.order }, options);
+    this.#deciding = this.saved.flush();
+    // The next step gets the error.
+    this.#deciding.catch(() => undefined);
+    return { value };
+  }
+
+  /**
    * Lets the function have an error or the outcomes of a wait, which are saved only when it goes past them.
    *
    * @param form The saved form, or else a function that creates it.

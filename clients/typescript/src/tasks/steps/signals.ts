@@ -52,13 +52,12 @@ export async function awaitSignal(
     if (found) {
       if (found.used_by !== null) await checkUser(run.saved, found.used_by, signal);
       const form = await run.saved.unpack(turn.name, { ...waiting, value: found.value });
-      const usedSignal = found.used_by === null ? signal : undefined;
       // A value that the schema rejects is saved too, so that the dead job shows it.
       const value = await convert(wait, form.value).catch((error: unknown) => {
-        run.saved.setForm(turn.name, form, { usedSignal });
+        run.saved.setForm(turn.name, form, { usedSignal: signal });
         throw error;
       });
-      return run.complete(turn, { form, value, usedSignal });
+      return run.consume(turn, { form, value, usedSignal: signal });
     }
     if (isLate) {
       const error = until === null ? unsupplied(signal) : new SignalTimeoutError(signal);

@@ -30,7 +30,7 @@ export interface SaveOptions {
   drop?: string;
   /** Set for the first value of a `run` step, which gives the job all its attempts again. */
   isAdvance?: boolean;
-  /** The name of the signal that the step is the first to use. */
+  /** The name of the signal that the step has received. */
   usedSignal?: string;
 }
 
