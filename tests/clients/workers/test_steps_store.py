@@ -243,3 +243,6 @@ def test_a_stored_value_has_256_mib(steps):
     largest = 256 * MIB - len('""')
     assert steps.result(steps.enqueue(length(run("a", size=largest)), sleep("nap", 20))) == [256 * MIB, None]
     assert re.search("256 MiB|268,?435,?456", steps.refusal(steps.enqueue(run("a", size=largest + 1))))
+    assert steps.result(steps.enqueue(text(largest - len("[]"))))["bytes"] == 256 * MIB
+    (error,) = steps.perform(attempt(op("enqueue", task="parent", script=[], size=300 * MIB)))
+    assert re.search("256 MiB|268,?435,?456", error["text"])

@@ -27,10 +27,22 @@ export function copyForReader(value: unknown, subject: string): unknown {
   return new Copier(subject, (it) => it.toJSON(), true).copy(value);
 }
 
+/** As `JSON.stringify`, whose fast path in V8 aborts the process for a string of about 256 MiB. A replacer avoids it. */
+export function stringify(json: unknown): string {
+  return JSON.stringify(json, hasHugeText(json) ? (_, value: unknown) => value : undefined);
+}
+
+function hasHugeText(json: unknown): boolean {
+  if (typeof json === "string") return json.length > HUGE_TEXT;
+  return typeof json === "object" && json !== null && Object.values(json).some(hasHugeText);
+}
+
 /** Says why a JSON value is too large, if it is. */
-export function findExcess(json: unknown, subject: string, max: number): string | undefined {
-  const bytes = Buffer.byteLength(JSON.stringify(json));
-  return bytes > max ? `${subject} has ${bytes} bytes of JSON, and the limit is ${max}` : undefined;
+export function findExcess(json: unknown, subject: string, max: number, isStorable = true): string | undefined {
+  const bytes = Buffer.byteLength(stringify(json));
+  if (bytes <= max) return undefined;
+  const remedy = isStorable && max === VALUE_MAX ? "; give the app a `store` for larger values" : "";
+  return `${subject} has ${bytes} bytes of JSON, and the limit is ${max}${remedy}`;
 }
 
 export function formatPath(subject: string, path: Path): string {
@@ -118,5 +130,7 @@ function describe(value: unknown): string {
 
 /** The most bytes of JSON that the broker takes in a result, a step's value, a signal or an emitted value. */
 export const VALUE_MAX = 2 ** 20;
+/** The length from which a string is kept from the fast path, with a margin for characters of two bytes. */
+const HUGE_TEXT = 2 ** 26;
 /** The broker reads deeper JSON as text. */
 const DEPTH_MAX = 90;

@@ -2,6 +2,8 @@
 
 import { createHash } from "node:crypto";
 
+import { stringify } from "./json.js";
+
 export function deriveKey(task: string, payload: unknown): string {
   const text = canonical([task, payload]);
   return "sha256:" + createHash("sha256").update(text).digest("hex");
@@ -10,7 +12,7 @@ export function deriveKey(task: string, payload: unknown): string {
 /** JSON without spaces, and with sorted names. By default, numbers have the one notation that suits all magnitudes. */
 export function canonical(value: unknown, notation = (number: number): string => number.toExponential()): string {
   if (typeof value === "number") return notation(value);
-  if (typeof value !== "object" || value === null) return JSON.stringify(value);
+  if (typeof value !== "object" || value === null) return stringify(value);
   if (Array.isArray(value)) return `[${value.map((item) => canonical(item, notation)).join(",")}]`;
 
   const entries = Object.entries(value).sort(([a], [b]) => (a < b ? -1 : 1));

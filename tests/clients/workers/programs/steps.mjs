@@ -183,8 +183,8 @@ class Interpreter {
     this.step.emit(new Map());
   }
 
-  emit_later({ ms }) {
-    setTimeout(() => this.step.emit("late"), ms);
+  emit_later({ ms, by_context }) {
+    setTimeout(by_context ? (value) => this.step.emit(value) : this.step.emit, ms, "late");
   }
 
   speak({ name, words, ms }) {
@@ -203,7 +203,8 @@ class Interpreter {
   }
 
   async length({ of }) {
-    return JSON.stringify(await this.performOne(of)).length;
+    // Without a replacer, V8 aborts for a string of 256 MiB.
+    return JSON.stringify(await this.performOne(of), (_, value) => value).length;
   }
 
   async enqueue({ task, script, size, key, unique_key, delay_ms }) {

@@ -9,7 +9,7 @@ import { createHash } from "node:crypto";
 
 import { isError, isIntegerIn, parseExactly } from "../../checks.js";
 import { InvalidRequestError, UnavailableError } from "../../errors.js";
-import { VALUE_MAX } from "../json.js";
+import { stringify, VALUE_MAX } from "../json.js";
 import { Refusal } from "../steps/refusal.js";
 
 /** Holds the values that are too large or too personal for the broker. A worker repeats a call that fails. */
@@ -155,7 +155,7 @@ export class Codec {
 
   #bytesToStore(value: unknown): Buffer | undefined {
     if (!this.#store || value === null) return undefined;
-    const bytes = Buffer.from(JSON.stringify(value));
+    const bytes = Buffer.from(stringify(value));
     return bytes.length > this.#inlineBytes ? bytes : undefined;
   }
 
