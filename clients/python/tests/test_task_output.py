@@ -167,13 +167,156 @@ def test_output_after_its_step_or_job_is_dropped(app):
     @app.task
     def job() -> None:
         step.run("first", lambda: contexts.append(contextvars.copy_context()))
-        step.run("second", lambda: contexts[0].run(say, "late") or say("own"))
+        contexts[0].run(say, "late")
+        step.run("second", say, "own")
         contexts.append(contextvars.copy_context())
 
     handle = job.enqueue()
     app.drain()
     contexts[1].run(say, "later")
     assert stream(handle) == [("second", "own")]
+
+
+class Model:
+    """A client whose first request starts the one task that calls all callbacks."""
+
+    def __init__(self):
+        self.requests, self.reader = asyncio.Queue(), None
+
+    async def read(self):
+        while True:
+            text, on_text, done = await self.requests.get()
+            await asyncio.sleep(0.1)
+            try:
+                done.set_result(on_text(text))
+            except Reject as error:
+                done.set_result(str(error))
+
+    async def reply(self, text, on_text) -> str | None:
+        self.reader = self.reader or asyncio.create_task(self.read())
+        self.requests.put_nowait((text, on_text, done := asyncio.Future()))
+        refusal = await done
+        await asyncio.sleep(0.3)
+        return refusal
+
+
+@pytest.mark.parametrize("way", ["argument", "read in the step", "read before the step", "no step", "concurrent"])
+def test_a_shared_task_emits_for_the_job_that_has_read_emit(app, serve, way):
+    model = Model()
+
+    @app.task
+    async def chat(user: str) -> None:
+        emit = step.emit
+        match way:
+            case "argument":
+                await step.arun("a", model.reply, user, step.emit)
+            case "read in the step":
+                await step.arun("a", lambda: model.reply(user, step.emit))
+            case "read before the step":
+                await step.arun("a", lambda: model.reply(user, emit))
+            case "no step":
+                await model.reply(user, emit)
+            case "concurrent":
+                await asyncio.gather(*(step.arun(it, model.reply, user, on_text=emit) for it in "ab"))
+
+    names = {"no step": [None], "concurrent": ["a", "b"]}.get(way, ["a"])
+    jobs = {user: chat.enqueue(user) for user in ("alice", "bob")}
+    serve()
+    jobs["alice"].result(20)
+    for user, job in (jobs | {"carol": chat.enqueue("carol")}).items():
+        assert sorted(stream(job)) == [(name, user) for name in names]
+
+
+def test_a_shared_task_cannot_emit_by_its_context(app, serve, caplog):
+    model = Model()
+
+    @app.task
+    async def chat(user: str) -> str | None:
+        return await step.arun("reply", model.reply, user, say)
+
+    jobs = [chat.enqueue("alice"), chat.enqueue("bob")]
+    serve()
+    jobs[0].result(20)
+    for job in [*jobs, chat.enqueue("carol")]:
+        assert ("pass `step.emit` itself" in job.result(20), stream(job)) == (True, [])
+    assert caplog.text.count("pass `step.emit` itself") == 3
+
+
+def test_a_stopped_job_does_not_raise_in_a_shared_thread(app, serve):
+    emits, may_end = [], threading.Event()
+    handle = app.task(lambda: emits.append(step.emit) or may_end.wait(20), name="job", lease=600).enqueue()
+    serve()
+    until(lambda: emits)
+    handle.cancel(running=True)
+    for _ in range(30):
+        emits[0]("word")
+        time.sleep(0.01)
+    may_end.set()
+
+
+@pytest.mark.parametrize("name", ["a", None])
+def test_whatever_a_step_or_job_awaits_emits_by_its_context(app, name):
+    async def speak(word):
+        say(word)
+
+    async def nested():
+        await asyncio.gather(speak("nested"))
+
+    async def work():
+        await asyncio.create_task(speak("await"))
+        await asyncio.gather(speak("gather"))
+        await asyncio.wait([asyncio.create_task(speak("wait"))])
+        await asyncio.shield(nested())
+        async with asyncio.TaskGroup() as group:
+            group.create_task(speak("group"))
+        await asyncio.to_thread(say, "thread")
+        await asyncio.to_thread(asyncio.run, nested())
+
+    @app.task
+    async def job() -> None:
+        await (step.arun(name, work) if name else work())
+
+    @app.task
+    def blocking() -> None:
+        step.run(name, asyncio.run, work()) if name else asyncio.run(work())
+
+    handles = [job.enqueue(), blocking.enqueue()]
+    app.drain()
+    words = ["await", "gather", "wait", "nested", "group", "thread", "nested"]
+    assert [stream(it) for it in handles] == [[(name, word) for word in words]] * 2
+
+
+@pytest.mark.parametrize("statement", ["from", "lazy from"])
+def test_a_module_that_a_job_imports_is_not_bound_to_that_job(app, statement):
+    module = {}
+
+    @app.task
+    def job(word: str) -> None:
+        if not module:
+            exec(f"{statement} mortarmq.tasks.step import emit\ndef speak(word): emit(word)", module)
+        step.run("a", module["speak"], word)
+
+    for word in "xy":
+        handle = job.enqueue(word)
+        app.drain()
+        assert stream(handle) == [("a", word)]
+
+
+def test_a_loop_can_capture_emit(app):
+    @app.task
+    def job() -> None:
+        emit = step.emit
+
+        def play(number):
+            step.run("turn", lambda: emit(number))
+            step.sleep("nap", 1)
+            return step.done() if number else 1
+
+        step.loop("game", play, 0)
+
+    handle = job.enqueue()
+    app.drain(skip_delays=True)
+    assert stream(handle) == [("$game/turn", 0), ("$game/turn#2", 1)]
 
 
 def test_a_job_has_16_mib_of_output(app):

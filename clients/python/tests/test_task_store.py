@@ -10,7 +10,7 @@ from contextlib import ExitStack, closing, suppress
 import pytest
 
 from harness import until
-from mortarmq import ConflictError, InvalidRequestError, UnavailableError
+from mortarmq import ConflictError, InvalidRequestError, JobConflictError, UnavailableError
 from mortarmq._dispatcher.state import STOP_TIMEOUT
 from mortarmq.tasks import App, DirectoryStore, Reject, ResultUnavailableError, step
 
@@ -329,6 +329,19 @@ def test_stored_signal_for_a_job_of_another_app_is_refused(app, create, name):
     assert create(inline_bytes=0).job(job.id).signal("go", 2).accepted
     app.drain()
     assert job.result(0) == 2
+
+
+@pytest.mark.parametrize("end", ["done", "canceled"])
+def test_a_signal_after_the_end_stores_nothing(app, tmp_path, end):
+    job = app.task(lambda: None, name="job").options(key="42").enqueue()
+    job.signal("early", SECRET)
+    app.drain() if end == "done" else job.cancel()
+    app.store.erase(key="42")
+
+    assert job.signal("early", SECRET).accepted
+    with pytest.raises(JobConflictError):
+        job.signal("late", SECRET)
+    assert not [it for it in (tmp_path / "store").rglob("*") if it.is_file()]
 
 
 @pytest.mark.parametrize("first", ["run", "wait"])

@@ -63,7 +63,7 @@ test("concurrent steps keep their output, a resume repeats none, and a late valu
   const { app, task } = define(async (step) => {
     const count = async (prefix) => {
       for (const number of [1, 2]) await sleep(1, step.emit(prefix + number));
-      setTimeout(() => step.emit("late"), 5);
+      setTimeout(step.emit, 5, "late");
     };
     await Promise.all([step.run("a", () => count("a")), step.run("b", () => count("b"))]);
     await step.run("pause", () => sleep(100));
@@ -73,6 +73,49 @@ test("concurrent steps keep their output, a resume repeats none, and a late valu
   await app.drain({ skipDelays: true });
   assert.deepEqual(await outputOf(job), ["a a1", "b b1", "a a2", "b b2"]);
 });
+
+/** Calls every callback in the context of its first caller, as a reused connection does. */
+function newConnection(t) {
+  const callbacks = [];
+  let timer;
+  t.after(() => clearInterval(timer));
+  return (callback) => {
+    timer ??= setInterval(() => callbacks.shift()?.(), 10);
+    return new Promise((resolve) => callbacks.push(() => resolve(callback())));
+  };
+}
+
+for (const [subject, run] of Object.entries({
+  "its argument": (step, name, ask) => step.run(name, ({ emit }) => ask(() => emit(name))),
+  "its middleware's job": (step, name, ask) =>
+    step.run(name, { use: (_job, next) => next({ name }) }, ({ emit, name }) => ask(() => emit(name))),
+  "a property": (step, name, ask) => step.run(name, () => ask(step.emit.bind(undefined, name))),
+})) {
+  test(`a step's own emit, as ${subject}, ignores the context`, async (t) => {
+    const ask = newConnection(t);
+    const { app, task } = define((step) => Promise.all([..."abc"].map((name) => run(step, name, ask))));
+    const job = await task.enqueue();
+    await app.drain();
+    assert.deepEqual(await outputOf(job), ["a a", "b b", "c c"]);
+  });
+}
+
+for (const opener of ["nobody", "the job", "a step"]) {
+  test(`step.emit on a connection that ${opener} has opened belongs to the only running step`, async (t) => {
+    const ask = newConnection(t);
+    if (opener === "nobody") await ask(() => {});
+    const { app, task } = define(async (step, _job, isLater) => {
+      if (opener === "the job") await ask(() => {});
+      for (const name of "ab") await step.run(name, () => ask(() => step.emit(name)));
+      if (isLater) await ask(() => step.emit("dropped"));
+    });
+    for (const isLater of [false, true]) {
+      const job = await task.enqueue(isLater);
+      await app.drain();
+      assert.deepEqual(await outputOf(job), ["a a", "b b"]);
+    }
+  });
+}
 
 test("a step that fails is reset, also if the function goes on", async () => {
   const { app, task } = define((step) =>
@@ -294,6 +337,11 @@ for (const [subject, handler, why] of [
   ["an emit before a cursor", (step) => (step.emit(1), step.load("a")), /can emit only in/],
   ["an emit after a step", async (step) => step.emit(await step.run("a", () => 1)), /can emit only in/],
   ["an emit in a round", (step) => step.loop("a", 0, () => step.done(step.emit(1))), /can emit only in/],
+  [
+    "an emit beside a step",
+    (step) => Promise.all([step.run("a", () => sleep(100)), sleep(50).then(() => step.emit(1))]),
+    /can emit only in/,
+  ],
   ["a value without JSON", (step) => step.run("a", () => step.emit(1n)).catch(() => {}), /cannot be emitted/],
   ["a value above 1 MiB", (step) => step.emit("x".repeat(MIB - 1)), /1048577 bytes of JSON, and the limit is 1048576/],
 ]) {

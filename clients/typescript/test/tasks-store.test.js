@@ -307,6 +307,21 @@ test("a stored signal goes only to a job of the sender's app", async () => {
   assert.deepEqual(answers, Array(2).fill({ accepted: true, value: 1 }));
 });
 
+test("a signal after the job's end stores nothing", async () => {
+  const { app, values } = newApp();
+  const task = app.task("task", () => {});
+  for (const end of [() => app.drain(), (job) => job.cancel()]) {
+    const job = await task.enqueue(undefined, { key: "42" });
+    await job.signal("early", "secret");
+    await end(job);
+    await app.store.erase({ key: "42" });
+
+    assert.equal((await job.signal("early", "secret")).accepted, true);
+    await assert.rejects(job.signal("late", "secret"), { name: "JobConflictError" });
+    assert.equal(values.size, 0);
+  }
+});
+
 test("a worker without the store fails the attempt, and one with it goes on", async () => {
   const { app } = newApp();
   const job = await app.task("task", (input) => input).enqueue("input");

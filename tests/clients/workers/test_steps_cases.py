@@ -35,6 +35,7 @@ from .scripts import (
 LARGEST = MIB - len('""')
 """The length of the longest text that is a value."""
 ONE_MIB = r"\b1 ?MiB|1,?048,?576"
+NEEDS_STORE = rf"({ONE_MIB}).*\bstore\b"
 TIMED_OUT = {"error": "TimeoutError", "text": ANY, "state": None, "cause": None}
 RESET = object()
 
@@ -81,6 +82,7 @@ SIGNALS = {
     "the right type": Case([receive("a", is_number=True)], [7], early=(("a", 7),)),
     "the wrong type": Case([attempt(receive("a", is_number=True))], refusal="signal", early=(("a", "seven"),)),
     "used by an earlier round": Case([loop("turns", 2, receive("a"))], refusal="its own name", early=(("a", 1),)),
+    "two at once": Case([op("together", script=[receive("a"), receive("b")])], refusal="one signal whose value"),
     "inside a step": Case([run("outer", receive("a"))], refusal="inside"),
     "a step's name twice": Case([run("a"), receive("b", "a")], refusal="twice"),
     "an empty name": Case([receive("", "wait")], refusal="name"),
@@ -88,6 +90,9 @@ SIGNALS = {
     "a name with a line break": Case([receive("a\nb", "wait")], refusal="name"),
     "a name that is a path": Case([receive("..", "wait")], refusal="name"),
 }
+
+EMIT_LATER = op("emit_later", ms=400, by_context=True)
+SAVE = op("save", name="cursor", value=1)
 
 OUTPUT = {
     "without steps": Case([emit("a", None, {"é": [1.5]})], [None], output={None: ["a", None, {"é": [1.5]}]}),
@@ -124,6 +129,21 @@ OUTPUT = {
     ),
     "encoded at the call": Case([emit(1), op("emit_and_change")], [None] * 2, output={None: [1, ["emitted"]]}),
     "after its step": Case([run("a", op("emit_later", ms=300)), run("b", op("work", ms=500))], [ANY] * 2, output={}),
+    "in the context of a step that has succeeded": Case(
+        [run("a", EMIT_LATER), run("b", op("work", ms=1000))], [ANY] * 2, output={"b": ["late"]}
+    ),
+    "in the context of a step that has failed": Case(
+        [attempt(run("a", EMIT_LATER, op("fail"))), run("b", op("work", ms=1000))], [ANY] * 2, output={}
+    ),
+    "in an old context while no step runs": Case([run("a", EMIT_LATER), op("work", ms=1000)], [ANY] * 2, output={}),
+    "in an old context while several steps run": Case(
+        [run("a", EMIT_LATER), op("together", script=[run(it, op("work", ms=1000)) for it in "bc"])],
+        refusal="step's own",
+        output={},
+    ),
+    "before a cursor in its step": Case([run("a", emit(1), attempt(SAVE))], refusal="one step per page"),
+    "after a cursor in its step": Case([run("a", SAVE, attempt(emit(1)))], refusal="one step per page", output={}),
+    "beside a cursor in another step": Case([run("a", SAVE), run("b", emit(1)), SAVE], [ANY] * 3, output={"b": [1]}),
     "beside progress": Case([emit(1), op("progress", value=2), emit(3)], [None] * 3, output={None: [1, 3]}),
     "after a step": Case([run("a"), attempt(emit(1))], refusal="emit", output={}),
     "before a step": Case([emit(1), attempt(run("a"))], refusal="emit"),
@@ -134,7 +154,7 @@ OUTPUT = {
 
 LIMITS = {
     "the largest step": Case([length(run("a", size=LARGEST)), sleep("nap", 20)], [MIB, None]),
-    "a step beyond": Case([attempt(run("a", size=LARGEST + 1))], refusal=ONE_MIB),
+    "a step beyond": Case([attempt(run("a", size=LARGEST + 1))], refusal=NEEDS_STORE),
     "ten times a step": Case([attempt(run("a", size=10 * MIB))], refusal=ONE_MIB),
     "the largest signal": Case([length(receive("a")), sleep("nap", 20)], [MIB, None], late=(("a", "x" * LARGEST),)),
     "the largest emit": Case([op("emit", size=LARGEST, times=2)], [None], output={None: ["x" * LARGEST] * 2}),
@@ -288,12 +308,12 @@ def test_a_job_has_100_unused_signals(served):
 @pytest.mark.parametrize("size", [LARGEST + 1, 10 * MIB], ids=["beyond", "ten times"])
 def test_a_value_that_is_too_large_names_the_limit(served, size):
     job = served.enqueue(delay_ms=HOUR_MS)
-    assert re.search(ONE_MIB, error_of(served, send(job, "a", size=size)))
+    assert re.search(NEEDS_STORE, error_of(served, send(job, "a", size=size)))
     assert served.perform(send(job, "a", size=LARGEST)) == [{"accepted": True, "value": LARGEST}]
 
-    assert re.search(ONE_MIB, error_of(served, op("enqueue", task="child", script=[], size=size - envelope())))
+    assert re.search(NEEDS_STORE, error_of(served, op("enqueue", task="child", script=[], size=size - envelope())))
     status = served.site.wait_for_end(served.enqueue(text(size - len("[]"))))
-    assert (status["state_name"], bool(re.search(ONE_MIB, status["result_error"]))) == ("done", True)
+    assert (status["state_name"], bool(re.search(NEEDS_STORE, status["result_error"]))) == ("done", True)
 
 
 def envelope() -> int:

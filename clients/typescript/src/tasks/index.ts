@@ -15,7 +15,7 @@ export type { Progress, ResultOptions } from "./job.js";
 export type { ListedJob } from "./listing.js";
 export type { TaskOptions } from "./options.js";
 export { SignalTimeoutError, type SignalResult } from "./signals.js";
-export type { ChildOptions, JobError, SignalOptions, Step, StepOptions, StepWaitOptions } from "./step.js";
+export type { ChildOptions, Emit, JobError, SignalOptions, Step, StepOptions, StepWaitOptions } from "./step.js";
 export type { Done } from "./steps/loop.js";
 export type { Store } from "./store/codec.js";
 export { directoryStore } from "./store/directory.js";

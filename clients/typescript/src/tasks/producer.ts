@@ -7,7 +7,7 @@ import { checkFlag, checkNames, isIntegerIn, warn } from "../checks.js";
 import { nodesOf, type Client } from "../client/index.js";
 import { produce } from "../client/publish.js";
 import { shared } from "../copies.js";
-import { ConflictError } from "../errors.js";
+import { ConflictError, InvalidRequestError } from "../errors.js";
 import { checkIdempotencyKey, encodeBatch, HAS_DATE, type Outgoing } from "../message.js";
 import { encodeRow, insertPrepared } from "../outbox.js";
 import { BATCH_BYTES_MAX } from "../request.js";
@@ -242,6 +242,10 @@ export class Producer {
     try {
       return await send();
     } catch (error) {
+      if (error instanceof InvalidRequestError && error.code === "TOO_LARGE" && !this.#task.codec.hasStore) {
+        const { problem, code, status } = error;
+        throw new InvalidRequestError(problem, { code, status, remedy: "Give the app a `store` for larger inputs." });
+      }
       if (!mayRecreate || !isTopicMissing(error)) throw error;
     }
     if (this.#topics.get(client) === opening) this.#topics.delete(client);

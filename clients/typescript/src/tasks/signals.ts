@@ -2,11 +2,12 @@
 
 import { isDeepStrictEqual } from "node:util";
 
-import { pathOfId } from "../client/jobs.js";
+import { hasEnded, pathOfId } from "../client/jobs.js";
 import { shareClasses } from "../copies.js";
-import { InvalidRequestError, JobConflictError } from "../errors.js";
+import { InvalidRequestError, JobConflictError, StaleLeaseError } from "../errors.js";
 import type { Nodes } from "../nodes.js";
 import { send } from "../request.js";
+import type { Job } from "../views.js";
 import { copyForReader, findExcess } from "./json.js";
 import { GROUP } from "./options.js";
 import { isPacked, type Codec, type Owner } from "./store/codec.js";
@@ -43,9 +44,10 @@ export async function sendSignal(
   if (excess) throw new InvalidRequestError(excess);
 
   const query = { group: GROUP };
-  const owner = codec.isLarge(value) ? await readOwner(nodes, codec, id) : {};
-  const { json, upload } = codec.pack(value, owner);
-  if (upload) await codec.put([upload]);
+  const recipient: Recipient = codec.isLarge(value) ? await readRecipient(nodes, codec, id) : { isOpen: true };
+  const { json, upload } = codec.pack(value, recipient);
+  // The key of an ended job may have been erased. The reference alone lets the broker recognize a repeat.
+  if (upload && recipient.isOpen) await codec.put([upload]);
 
   const path = `${pathOfSignals(id)}/${encodeURIComponent(name)}`;
   // The body can be any JSON value.
@@ -64,16 +66,29 @@ export async function sendSignal(
   return { accepted: isDeepStrictEqual(first, value), value: first };
 }
 
-/** A worker refuses a reference to the values of another app, so such a signal would make the job dead. */
-async function readOwner(nodes: Nodes, codec: Codec, id: string): Promise<Owner> {
-  const [{ topic }, owner] = await Promise.all([
-    send<{ topic: string }>(nodes, { method: "GET", path: `${pathOfId(id)}/position` }),
-    send<Owner>(nodes, { method: "GET", path: `${pathOfId(id)}/key`, query: { group: GROUP } }),
-  ]);
-  if (codec.isOwnTopic(topic)) return owner;
+interface Recipient extends Owner {
+  /** Whether the job can still take a signal. */
+  isOpen: boolean;
+}
 
-  const problem = `the signal would go to this app's store, but the job ${id} of ${topic} belongs to another app`;
-  throw new InvalidRequestError(problem, { remedy: "Send it from an App with that app's name and store." });
+async function readRecipient(nodes: Nodes, codec: Codec, id: string): Promise<Recipient> {
+  const query = { group: GROUP };
+  const job = await send<Job>(nodes, { method: "GET", path: pathOfId(id), query, onRounded: JSON.stringify });
+  // A worker refuses a reference to the values of another app, so such a signal would make the job dead.
+  if (!codec.isOwnTopic(job.topic)) {
+    const problem = `the signal would go to this app's store, but the job ${id} of ${job.topic} belongs to another app`;
+    throw new InvalidRequestError(problem, { remedy: "Send it from an App with that app's name and store." });
+  }
+
+  const isOpen = job.state_name === "dead" || !hasEnded(job);
+  try {
+    const { key } = await send<Owner>(nodes, { method: "GET", path: `${pathOfId(id)}/key`, query });
+    return { key, isOpen };
+  } catch (error) {
+    // Retention has removed its message.
+    if (error instanceof StaleLeaseError && !isOpen) return { isOpen };
+    throw error;
+  }
 }
 
 function explainConflict(error: unknown): never {

@@ -4,12 +4,13 @@ import re
 from typing import Any, cast
 
 from .._dispatcher.protocol import GROUP, VALUE_BYTES_MAX
-from .._operations import Operation, segment
+from .._operations import Operation, jobs, segment
 from .._retry import Request, encode_json
-from ..errors import InvalidRequestError, JobConflictError
+from ..errors import InvalidRequestError, JobConflictError, StaleLeaseError
 from ..message import check_str
 from ._codec import encode_nested
 from ._registry import Registry
+from ._storage import STORE_REMEDY
 
 NAME_BYTES_MAX = 200
 """The broker's limit on the name of a signal or a saved value."""
@@ -35,7 +36,7 @@ def send_signal(job_id: str, name: str, value: object) -> Operation[dict[str, An
     """Returns whether the value was `accepted`, and the `value` that has won."""
     if len(body := encode_json(value).encode()) > VALUE_BYTES_MAX:
         problem = f"the signal {name!r} has {len(body)} bytes of JSON"
-        raise InvalidRequestError(f"{problem}, and the limit is {VALUE_BYTES_MAX}")
+        raise InvalidRequestError(f"{problem}, and the limit is {VALUE_BYTES_MAX}; {STORE_REMEDY}")
 
     route = f"/jobs/{segment('job', job_id)}/signals/{segment('signal', name)}"
     try:
@@ -45,18 +46,25 @@ def send_signal(job_id: str, name: str, value: object) -> Operation[dict[str, An
         raise
 
 
-def read_own_key(job_id: str, registry: Registry) -> Operation[str | None]:
-    """A worker refuses a reference to the values of another app, so such a signal would make the job dead."""
-    route = f"/jobs/{segment('job', job_id)}"
-    position = yield Request("GET", f"{route}/position", expected_field="topic")
-    if not registry.owns(topic := position["topic"]):
+def read_recipient(job_id: str, registry: Registry) -> Operation[tuple[str | None, bool]]:
+    """Returns the job's key, and whether it can still take a signal."""
+    job = yield from jobs.job(job_id, group=GROUP)
+    # A worker refuses a reference to the values of another app, so such a signal would make the job dead.
+    if not registry.owns(topic := job["topic"]):
         problem = f"the signal would go to this app's store, but the job {job_id} of {topic} belongs to another app"
         error = InvalidRequestError(problem)
         error.remedy = "Send it from an App with that app's name and store."
         raise error
 
-    body = yield Request("GET", f"{route}/key", {"group": GROUP}, expected_field="key")
-    return cast(str | None, body["key"])
+    is_open = job["state_name"] == "dead" or job["state_name"] not in jobs.ENDED
+    try:
+        body = yield Request("GET", f"/jobs/{segment('job', job_id)}/key", {"group": GROUP}, expected_field="key")
+    except StaleLeaseError:
+        # Retention has removed its message.
+        if is_open:
+            raise
+        return None, False
+    return body["key"], is_open
 
 
 def read_signal(job_id: str, group: str, name: str) -> Operation[dict[str, Any] | None]:

@@ -22,6 +22,7 @@ from .store import Store
 type Blobs = dict[str, bytes]
 """The JSON that must be in the store before its references are sent, by path."""
 
+STORE_REMEDY = "give the app a `store` for larger values"
 THREADS_MAX = 16
 """The calls of a store that one job or enqueue makes at once."""
 _INLINE_BYTES = 65_536

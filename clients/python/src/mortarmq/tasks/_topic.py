@@ -63,6 +63,10 @@ def store[T](
     except NotFoundError:
         yield from ensure_topic(task, priority)
         return (yield from publish())
+    except InvalidRequestError as error:
+        if error.code == "TOO_LARGE" and task.storage.store is None:
+            error.remedy = "Give the app a `store` for larger arguments."
+        raise
 
 
 def _check_priorities(task: Definition, topic: views.Topic) -> None:

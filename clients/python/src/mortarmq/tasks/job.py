@@ -15,7 +15,7 @@ from ..errors import ForbiddenError, Reject
 from . import _django
 from ._key import canonical
 from ._registry import Registry
-from ._signals import encode_signal, read_own_key, send_signal
+from ._signals import encode_signal, read_recipient, send_signal
 from ._status import read_progress
 from ._storage import Blobs, NoStoreError, is_packed
 from ._waiting import Steps, Wait, on_thread, run, run_async
@@ -223,9 +223,10 @@ class Job[R]:
         storage, value = self._registry.storage, encode_signal(name, value)
         is_inline = value is None or storage.store is None or storage.is_inline(len(encode_json(value).encode()))
         blobs: Blobs = {}
-        key = None if is_inline else (yield from read_own_key(broker_id, self._registry))
+        key, is_open = (None, True) if is_inline else (yield from read_recipient(broker_id, self._registry))
         packed = storage.pack(value, key, blobs)
-        if blobs:
+        # The key of an ended job may have been erased. The reference alone lets the broker recognize a repeat.
+        if blobs and is_open:
             yield from blocking(storage.put, blobs)
 
         body = yield from send_signal(broker_id, name, packed)

@@ -17,10 +17,11 @@ A value in the app's store counts only as its reference.
 
 import asyncio
 import functools
+import sys
 import threading
 from collections.abc import Awaitable, Callable, Iterable
 from datetime import datetime, timedelta
-from typing import Any, Concatenate, Literal, Protocol, cast, overload
+from typing import TYPE_CHECKING, Any, Concatenate, Literal, Protocol, cast, overload
 
 from .._coroutines import complete
 from .._durations import Duration, milliseconds, seconds
@@ -33,10 +34,10 @@ from ._steps import loop as loops
 from ._steps import run as runs
 from ._steps.attempt import AttemptSteps
 from ._steps.base import Steps, check_name, now_ms
+from ._steps.emit import Emit
 from ._steps.inline import direct_call, is_on_event_loop
 from ._steps.loop import Done
-from ._steps.open_step import AsyncStep, Ending, OpenStep, inside_run
-from ._steps.output import encode_output
+from ._steps.open_step import AsyncStep, Ending, OpenStep
 from ._steps.saved import MISSING
 from ._storage import NoStoreError
 from .job import Job
@@ -282,23 +283,23 @@ def progress(value: object) -> None:
         raise steps.refuse(refusal) from None
 
 
-def emit(value: object) -> None:
-    """Adds a value to the output that `Job.events` yields. It is saved in the background, so it also suits asyncio.
+if TYPE_CHECKING:
 
-    Call it inside the function of `run`, or anywhere in a job without steps. If that code fails or runs again, readers
-    get a `reset` for its output. The value can be JSON or any type that an argument can have.
-    """
-    execution, step = current_execution.get(), inside_run.get()
-    # A thread or timer may have outlived its step or its job.
-    if (step and step.has_returned) or (execution and execution._has_returned):
-        return
+    def emit(value: object) -> None:
+        """Adds a value to the output that `Job.events` yields. It is saved in the background, so it also suits asyncio.
 
-    steps = _current_steps()
-    steps.check_lease()
-    try:
-        steps.emit(step if step and step.steps is steps else None, encode_output(value))
-    except Reject as refusal:
-        raise steps.refuse(refusal) from None
+        Call it inside the function of `run`, or anywhere in a job without steps. If that code fails or runs again,
+        readers get a `reset` for its output. The value can be JSON or any type that an argument can have.
+
+        Reading `step.emit` binds it to the job and the step, so pass it as a callback without a lambda around it.
+        """
+
+else:
+
+    def __getattr__(name):
+        if name != "emit":
+            raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
+        return Emit(_current_steps).read_by(sys._getframe(1))
 
 
 def _blocking(name: str) -> OpenStep:
@@ -370,6 +371,8 @@ async def _save(step: OpenStep, value: object) -> None:
         if step.round:
             problem = f"{step.own_name!r} cannot be saved in a round of a loop, whose end would drop it"
             raise Reject(f"{problem}; keep it in the loop's state, or in that of a nested loop")
+        if step.outer:
+            step.steps.note_cursor(step.outer)
         step.steps.check_no_follow_ups(step.name)
         await step.find("value")
         await step.steps.skips.read(step)

@@ -8,11 +8,12 @@ import type { Job } from "../../views.js";
 import { checkSchema } from "../input.js";
 import { JobHandle, ResultTimeoutError } from "../job.js";
 import { CHILD_OPTIONS, childOf, type Child } from "../producer.js";
-import type { ChildOptions, SignalOptions, Step, StepOptions, StepWaitOptions } from "../step.js";
+import type { ChildOptions, Emit, SignalOptions, Step, StepOptions, StepWaitOptions } from "../step.js";
 import { checkCount, digestOf } from "./children.js";
 import { enclosure, runningStepOf, type RunningStep } from "./enclosure.js";
 import type { Host } from "./host.js";
 import { Done, loop } from "./loop.js";
+import { isAwaited } from "./output.js";
 import { findOutcomes, isPermanent, outcomeOf, setOutcomes } from "./saved/outcomes.js";
 import { Refusal } from "./refusal.js";
 import { Run, type Ending, type Perform, type Result } from "./run.js";
@@ -38,7 +39,7 @@ export class Steps implements Step {
   async #runFunction<T>(name: string, rest: unknown[]): Promise<T> {
     const [options, action] = (rest.length === 2 ? rest : [{}, ...rest]) as [StepOptions, unknown];
     if (typeof action !== "function" || typeof options !== "object" || rest.length > 2) {
-      throw new TypeError("expected the name of a step, any options, and then a function without arguments");
+      throw new TypeError("expected the name of a step, any options, and then a function");
     }
     checkNames(options, ["use"]);
     if (!["function", "undefined"].includes(typeof options.use)) throw new TypeError("use must be a middleware");
@@ -47,6 +48,7 @@ export class Steps implements Step {
     const call = async (fullName: string): Promise<Result> => {
       this.#host.beginStep?.(this.#run.hasUnsavedWork);
       const running: RunningStep = { steps: this, name: fullName };
+      this.#run.output.begin(running);
       try {
         const value = await this.#call(running, action as () => unknown, options.use);
         this.#run.output.end(running);
@@ -194,12 +196,26 @@ export class Steps implements Step {
     }
   }
 
-  emit(value: unknown): void {
-    try {
-      this.#run.output.emit(value, runningStepOf(this));
-    } catch (error) {
-      throw this.#run.fail(error);
-    }
+  get emit(): Emit {
+    const step = runningStepOf(this);
+    return this.#emitFor(step && this.#run.output.isRunning(step) ? step : undefined);
+  }
+
+  /** Without a step, the context of each call decides. */
+  #emitFor(step: RunningStep | undefined): Emit {
+    const { output } = this.#run;
+    return (value) => {
+      let emitter;
+      try {
+        emitter = step ?? output.emitterFor(runningStepOf(this));
+        if (emitter) output.emit(value, emitter);
+      } catch (error) {
+        if (emitter && error instanceof Refusal) emitter.refusal = error;
+        // The attempt ends with the error even if it is not thrown.
+        this.#run.fail(error);
+        if (isAwaited()) throw error;
+      }
+    };
   }
 
   /** Makes the job dead, and returns the error to throw. */
@@ -233,9 +249,11 @@ export class Steps implements Step {
   }
 
   /** Checks the value inside the step's middleware, so that a transaction there rolls back if it cannot be saved. */
-  #call(running: RunningStep, action: (job?: object) => unknown, use: Middleware | undefined): Promise<unknown> {
+  #call(running: RunningStep, action: (job: object) => unknown, use: Middleware | undefined): Promise<unknown> {
+    const emit = this.#emitFor(running);
     const call = async (): Promise<unknown> => {
-      const result = await (use ? action(running.job) : action());
+      const result = await action(running.job ?? { emit });
+      if (running.refusal) throw running.refusal;
       // A function that was told to stop may have returned without doing its work.
       this.#host.throwIfStopped();
       return this.#saved.toJson(running.name, result);
@@ -243,7 +261,7 @@ export class Steps implements Step {
     if (!use) return enclosure.run(running, call);
 
     const { job } = this.#host;
-    const own = { ...job, input: job.input, signal: job.signal, step: this };
+    const own = { ...job, input: job.input, signal: job.signal, step: this, emit };
     running.job = own;
     return enclosure.run(running, async () => (await surround([use], own, call)) ?? null);
   }

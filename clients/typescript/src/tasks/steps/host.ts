@@ -29,6 +29,8 @@ export interface Host extends Storage {
   readonly functions: readonly object[];
   /** False before and after the task's function, as in middleware. */
   readonly isInFunction: boolean;
+  /** Whether the calling code has the job's context, and not that of another job or of none. */
+  readonly isCaller: boolean;
   /** Whether a sleep is over as soon as its job runs again. */
   readonly skipsDelays: boolean;
   /** The number of follow-ups that wait for the job's ack. */

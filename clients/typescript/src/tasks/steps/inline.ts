@@ -23,6 +23,7 @@ export class DirectCall implements Host {
   job!: RunningJob;
   functions: readonly object[] = [];
   isInFunction = true;
+  readonly isCaller = true;
   readonly followUps = 0;
   readonly skipsDelays = true;
   readonly codec: Codec;

@@ -6,7 +6,7 @@ import type { Log } from "../../dispatcher/log.js";
 import { InvalidRequestError, RefusedError, StaleLeaseError } from "../../errors.js";
 import { encodeBatch, type Outgoing } from "../../message.js";
 import { BATCH_BYTES_MAX, path, send, type Request } from "../../request.js";
-import type { Attempt } from "../../runner/attempt.js";
+import { currentAttempt, type Attempt } from "../../runner/attempt.js";
 import { StepRequests } from "../../runner/step-requests.js";
 import type { Job } from "../../views.js";
 import { JobHandle, type Progress } from "../job.js";
@@ -51,6 +51,10 @@ export class LeasedJob implements Host {
 
   get isInFunction(): boolean {
     return this.#attempt.isInFunction;
+  }
+
+  get isCaller(): boolean {
+    return currentAttempt.getStore() === this.#attempt;
   }
 
   get job(): RunningJob {

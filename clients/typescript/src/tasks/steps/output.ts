@@ -12,15 +12,21 @@ import type { Emitted } from "./saved/pending.js";
 export interface Emitter {
   name: string | null;
   /** Absent until it emits or ends. */
-  output?: "open" | "truncated" | "ended";
+  output?: "open" | "truncated" | "ended" | "void";
+  /** Set once its function has called `save`. */
+  hasCursor?: true;
+  /** Set if it may lack output, so that its value must not be saved. */
+  refusal?: Refusal;
 }
 
 export class Output {
   /** Whether the job waits for the save of its last output. */
   isDraining = false;
   readonly #saved: SavedValues;
-  readonly #host: Pick<Host, "throwIfStopped">;
+  readonly #host: Pick<Host, "throwIfStopped" | "isCaller">;
   readonly #job: Emitter = { name: null };
+  /** The steps whose functions are running. */
+  readonly #running = new Set<Emitter>();
   #hasSteps = false;
   /** What no save takes along yet. */
   #held: Emitted[] = [];
@@ -36,7 +42,7 @@ export class Output {
   #isStreaming = false;
   #timer: NodeJS.Timeout | undefined;
 
-  constructor(saved: SavedValues, host: Pick<Host, "throwIfStopped">) {
+  constructor(saved: SavedValues, host: Pick<Host, "throwIfStopped" | "isCaller">) {
     this.#saved = saved;
     this.#host = host;
   }
@@ -46,10 +52,36 @@ export class Output {
     return this.#unsent > 0 || this.#hasFailed;
   }
 
+  isRunning(step: Emitter): boolean {
+    return this.#running.has(step);
+  }
+
+  /**
+   * Returns the emitter of a value whose caller names none, or nothing if it is dropped. A reused connection or a queue
+   * calls back in the context of whoever has started it, so a context that no longer fits is not taken at its word.
+   *
+   * @param context The step of this job in whose context the caller runs.
+   */
+  emitterFor(context: Emitter | undefined): Emitter | undefined {
+    if (this.#isClosed) return undefined;
+    if (!this.#hasSteps) return this.#job;
+    if (context && context.output !== "ended") return context;
+
+    const [only, other] = this.#running;
+    if (!context && this.#host.isCaller && (!only || isAwaited())) return this.#job;
+    if (!other) return only;
+
+    const problem = "step.emit cannot tell to which of the running steps a value belongs";
+    const refusal = new Refusal(`${problem}; use the step's own emit, as in step.run(name, ({ emit }) => ...)`);
+    for (const step of this.#running) step.refusal = refusal;
+    throw refusal;
+  }
+
   /** A late value is dropped, because an exception in a leftover timer would crash the process. */
-  emit(value: unknown, emitter = this.#job): void {
-    if (this.#isClosed || emitter.output === "ended" || !this.#mayEmit()) return;
+  emit(value: unknown, emitter: Emitter): void {
+    if (this.#isClosed || emitter.output === "ended" || emitter.output === "void" || !this.#mayEmit()) return;
     if (emitter === this.#job && this.#hasSteps) throw outsideStep();
+    if (emitter.hasCursor) throw refuseCursor(emitter);
     const text = encode(value);
     const bytes = Buffer.byteLength(text);
     if (bytes > VALUE_MAX) {
@@ -76,8 +108,20 @@ export class Output {
     return this.#job.output && outsideStep();
   }
 
+  /** Precedes a `save` in the function of this step. */
+  noteCursor(step: Emitter): void {
+    step.hasCursor = true;
+    if (step.output && this.isRunning(step)) throw refuseCursor(step);
+  }
+
+  /** Precedes the function of a step. */
+  begin(step: Emitter): void {
+    this.#running.add(step);
+  }
+
   /** Follows the function of a step that has succeeded. The save of its value takes its output along. */
   end(step: Emitter): void {
+    this.#running.delete(step);
     if (step.output) this.#release();
     step.output = "ended";
   }
@@ -85,7 +129,8 @@ export class Output {
   /** Follows the function of a step that has failed. The end of a round must not overtake its reset. */
   discard(step: Emitter): Promise<void> | undefined {
     const hasEmitted = step.output !== undefined;
-    step.output = "ended";
+    this.#running.delete(step);
+    step.output = "void";
     if (!hasEmitted) return undefined;
 
     this.#hold({ step: step.name, mark: "reset" });
@@ -116,7 +161,7 @@ export class Output {
       this.#host.throwIfStopped();
       return true;
     } catch (error) {
-      if (currentBranch().length > 0) throw error;
+      if (isAwaited()) throw error;
       return false;
     }
   }
@@ -170,6 +215,17 @@ export class Output {
     if (this.#held.length > 0) this.#saved.addOutput(this.#held);
     this.#held = [];
   }
+}
+
+/** False in a plain callback, where an exception would crash the process. */
+export function isAwaited(): boolean {
+  return currentBranch().length > 0;
+}
+
+function refuseCursor(step: Emitter): Refusal {
+  const problem = `the step "${step.name}" cannot both emit and save a cursor`;
+  const reason = "because a resume would discard its output before the cursor";
+  return (step.refusal = new Refusal(`${problem}, ${reason}; use step.loop, or one step per page`));
 }
 
 function encode(value: unknown): string {

@@ -328,7 +328,8 @@ export class Run {
   async save(given: string, encode: (name: string) => unknown): Promise<void> {
     const { scope } = this;
     if (!this.#mayCall(given, scope)) return forever();
-    const isInsideStep = runningStepOf(this.#owner) !== undefined;
+    const running = runningStepOf(this.#owner);
+    const isInsideStep = running !== undefined;
 
     const isSaved = await this.#whileBusy(async () => {
       const name = this.#claim(given, "save");
@@ -336,6 +337,7 @@ export class Run {
         const remedy = "keep it in the loop's state, or in that of a nested loop";
         throw new Refusal(`"${given}" cannot be saved in a round of a loop, whose end would drop it; ${remedy}`);
       }
+      if (running) this.output.noteCursor(running);
       if (this.#host.followUps > 0) throw pendingFollowUps(name);
       const value = encode(name);
       await this.#skips.read();
@@ -510,7 +512,7 @@ export class Run {
 
   /** Suspends the job, unless the pause that ends first is skipped. */
   #handlePauses(pauses: Pause[], awaited: Turn[], first: Pause): void {
-    const conflict = findConflict(awaited, first);
+    const conflict = findConflict(awaited, first, pauses);
     if (conflict) this.fail(conflict);
     if (first.isSkipped) return;
 

@@ -12,10 +12,14 @@ export function pauseUntil(deadline: number, checks: number): Pause {
 }
 
 /** @param awaited The turns that cannot have lost a race. */
-export function findConflict([first, second]: Turn[], { isSkipped }: Pause): Refusal | undefined {
+export function findConflict([first, second]: Turn[], { isSkipped }: Pause, pauses: Pause[]): Refusal | undefined {
   if (first && second) {
     const problem = `the job cannot sleep or wait in "${first.name}" and in "${second.name}" at once`;
-    return new Refusal(`${problem}; pass all jobs to one wait, and give that a timeoutMs`);
+    const remedy =
+      pauses.filter((it) => it.isForSignal).length > 1
+        ? "wait for one signal whose value says which case it is"
+        : "pass all jobs to one wait, and give that a timeoutMs";
+    return new Refusal(`${problem}; ${remedy}`);
   }
   if (isSkipped || !first?.isRaced) return undefined;
 

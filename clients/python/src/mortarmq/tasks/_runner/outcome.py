@@ -16,7 +16,7 @@ from ...client import Client
 from ...errors import HandlerTimeoutError, Postpone, Reject, Retry
 from ...message import Publish, handled
 from .._failure import describe, name_of_type, summarize
-from .._storage import Blobs, StoreError
+from .._storage import STORE_REMEDY, Blobs, StoreError
 from .commit import Committer
 from .execution import Execution, Suspension, current_execution
 from .step_requests import use_store
@@ -200,7 +200,7 @@ def _ack(execution: Execution, result: object) -> Settlement:
             return ACK
         text = encode_json(storage.pack(value, execution.message.key, blobs))
         if (size := len(text.encode())) > VALUE_BYTES_MAX:
-            raise ValueError(f"the result has {size} bytes of JSON, and the limit is {VALUE_BYTES_MAX}")
+            raise ValueError(f"the result has {size} bytes of JSON, and the limit is {VALUE_BYTES_MAX}; {STORE_REMEDY}")
     except Exception as error:
         execution.log.error("has run, but has no result: %s", summarize(error))
         return Settlement("ack", _reason(execution, error, summarize))

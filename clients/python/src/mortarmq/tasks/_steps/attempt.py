@@ -243,8 +243,10 @@ class AttemptSteps(Steps):
             if self.changes != changes or step.has_lost_race():
                 return False
 
-        if any(it is not step and not it.has_lost_race() for it in self._pauses.copy()):
+        if others := [it for it in self._pauses.copy() if it is not step and not it.has_lost_race()]:
             remedy = "wait for all jobs in one, and limit a wait with its own `timeout`"
+            if sum("signal" in (it.open_record or ()) for it in (step, *others)) > 1:
+                remedy = "wait for one signal whose value says which case it is"
             raise Reject(f"{step.name!r}: a job cannot have two sleeps or waits at once; {remedy}")
         return True
 

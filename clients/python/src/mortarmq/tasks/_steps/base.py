@@ -33,8 +33,12 @@ if TYPE_CHECKING:
 type Payload = dict[str, object]
 
 _THREADS_MAX = 16
-_EMIT_OUTSIDE_STEP = (
+EMIT_OUTSIDE_STEP = (
     "a job with steps can emit only inside the function of `step.run`, because every resume repeats the code outside"
+)
+_EMIT_WITH_CURSOR = (
+    "cannot both emit and save a cursor, because a resume would discard its output before the cursor; "
+    "use step.loop, or one step per page"
 )
 _SAVED_KINDS = {
     "run": ("value", "error", "canceled", "open"),
@@ -88,7 +92,9 @@ class Steps(ABC):
         """The errors that every later run gets too, by `id`, each with the name of its step."""
         self.longest_call = 0.0
         """The seconds that the slowest function of a step has taken."""
-        self._has_steps = False
+        self.running: set[OpenStep] = set()
+        """The steps whose functions are running."""
+        self.has_steps = False
         self._has_emitted_outside = False
         self._unsaved: list[Unsaved] = []
         self._passed = 0
@@ -155,26 +161,53 @@ class Steps(ABC):
     def note_step(self) -> None:
         """Precedes every step and every use of a cursor."""
         with self._lock:
-            self._has_steps = True
+            self.has_steps = True
             if self._has_emitted_outside:
-                raise Reject(_EMIT_OUTSIDE_STEP)
+                raise Reject(EMIT_OUTSIDE_STEP)
 
     def emit(self, step: OpenStep | None, text: bytes) -> None:
-        """Takes the step whose function is the caller."""
+        """Takes `None` for the code outside steps."""
         with self._lock:
             if step is None:
                 self._has_emitted_outside = True
-                if self._has_steps:
-                    raise Reject(_EMIT_OUTSIDE_STEP)
+                if self.has_steps:
+                    raise Reject(EMIT_OUTSIDE_STEP)
             elif step.has_returned:
                 return
+            elif step.has_cursor:
+                raise Reject(f"the step {step.name!r} {_EMIT_WITH_CURSOR}")
             else:
                 step.has_output = True
             self.values.emit(step.name if step else None, text)
 
+    def only_running(self) -> OpenStep | None:
+        """The step that gets a value whose caller does not name one."""
+        with self._lock:
+            if len(self.running) <= 1:
+                return next(iter(self.running), None)
+
+            problem = "step.emit cannot tell to which of the running steps a value belongs"
+            refusal = Reject(f"{problem}; use the step's own emit, by reading `emit = step.emit` in its function")
+            # Any of them may now lack output, so none may be saved.
+            for step in self.running:
+                step.refusal = refusal
+            raise refusal
+
+    def note_cursor(self, step: OpenStep) -> None:
+        """Precedes a `save` in the function of this step."""
+        with self._lock:
+            step.has_cursor = True
+            if step.has_output and not step.has_returned:
+                raise Reject(f"the step {step.name!r} {_EMIT_WITH_CURSOR}")
+
+    def begin_function(self, step: OpenStep) -> None:
+        with self._lock:
+            self.running.add(step)
+
     def end_function(self, step: OpenStep, *, has_failed: bool) -> None:
         with self._lock:
-            step.has_returned = True
+            self.running.discard(step)
+            step.has_failed, step.has_returned = has_failed, True
             if step.has_output:
                 self.values.end_output(step.name, is_void=has_failed)
                 step.has_output = not has_failed

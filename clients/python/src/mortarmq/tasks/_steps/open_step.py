@@ -111,7 +111,11 @@ class OpenStep:
         self.has_output = False
         """Whether it has emitted a value that no reset has followed."""
         self.has_returned = False
-        """Whether its function has ended, so that a thread which it has left behind can no longer emit."""
+        """Whether its function has ended, so that a thread which it has left behind can no longer emit for it."""
+        self.has_failed = False
+        """Whether its function has raised or was canceled."""
+        self.has_cursor = False
+        """Whether its function has called `save`."""
         self._signal: threading.Event | asyncio.Event | None = None
 
     @property

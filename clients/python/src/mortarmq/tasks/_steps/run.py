@@ -19,6 +19,7 @@ from ..middleware import Middleware, RunningJob, provided_parameters
 from .base import Tentative
 from .cancels import saving_cancel, wait_for_cancel
 from .cursors import check_replay
+from .emit import bind_arguments
 from .errors import cannot_restore, class_of, encode_error, restore_error
 from .lazy_begin import Call
 from .open_step import AsyncStep, Ending, OpenStep, inside_run
@@ -132,7 +133,7 @@ def encode_value(name: str, converter: Converter, value: object) -> object:
 
 async def _call_and_save(
     step: OpenStep,
-    call: Callable[..., Any],
+    call: functools.partial[Any],
     provided: Mapping[str, Middleware],
     converter: Converter,
     annotate: Annotate,
@@ -144,9 +145,11 @@ async def _call_and_save(
         await step.offload(steps.values.flush)
     await steps.confirm_lease(step)
     started_at = time.monotonic()
+    call = bind_arguments(call, step)
     token = inside_run.set(step)
     ending = None
     try:
+        steps.begin_function(step)
         ending = await (_call_in_middleware(step, call, provided) if provided else call_function(step, call))
     finally:
         inside_run.reset(token)

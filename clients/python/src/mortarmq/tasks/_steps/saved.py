@@ -16,6 +16,7 @@ from ...message import Outgoing, encode_batch
 from .._runner.execution import Execution
 from .._runner.step_requests import perform
 from .._status import read_saved
+from .._storage import STORE_REMEDY
 from .output import Output
 from .saves import Change, bodies_of, body_of, split
 from .stored import VALUE_FIELDS, StoredValues
@@ -433,7 +434,8 @@ def _encode(name: str, value: object, limit: int = VALUE_BYTES_MAX) -> bytes:
     except (TypeError, ValueError, RecursionError) as error:
         raise Reject(f"the value of {name!r} has no JSON form: {error}") from None
     if len(text) > limit:
-        raise Reject(f"the value of {name!r} has {len(text)} bytes of JSON, and the limit is {VALUE_BYTES_MAX}")
+        problem = f"the value of {name!r} has {len(text)} bytes of JSON, and the limit is {VALUE_BYTES_MAX}"
+        raise Reject(problem if name == PROGRESS else f"{problem}; {STORE_REMEDY}")
     return text
 
 

@@ -299,7 +299,7 @@ export function toJson(name: string, value: unknown, max = VALUE_MAX): unknown {
     throw new Refusal(`"${name}" cannot be saved: ${(error as Error).message}`);
   }
 
-  const excess = findExcess(copy, `the value of "${name}"`, max);
+  const excess = findExcess(copy, `the value of "${name}"`, max, name !== "progress");
   if (excess) throw new Refusal(excess);
   return copy;
 }
