@@ -86,9 +86,11 @@ function newConnection(t) {
 }
 
 for (const [subject, run] of Object.entries({
-  "its argument": (step, name, ask) => step.run(name, ({ emit }) => ask(() => emit(name))),
-  "its middleware's job": (step, name, ask) =>
-    step.run(name, { use: (_job, next) => next({ name }) }, ({ emit, name }) => ask(() => emit(name))),
+  "a variable": (step, name, ask) =>
+    step.run(name, () => {
+      const { emit } = step;
+      return ask(() => emit(name));
+    }),
   "a property": (step, name, ask) => step.run(name, () => ask(step.emit.bind(undefined, name))),
 })) {
   test(`a step's own emit, as ${subject}, ignores the context`, async (t) => {

@@ -142,7 +142,7 @@ test("a mistake in a step fails at once", async (t) => {
   const one = () => 1;
   const mistakes = [
     [(step) => step.run(one), /name of a step/],
-    [(step) => step.run("a", one, 1), /and then a function/],
+    [(step) => step.run("a", one, 1), /function without arguments/],
     [(step) => step.run("a\n", one), /control characters/],
     [(step) => step.run("a", () => new Date()), Reject],
     [(step) => step.run("a", one).then(() => step.save("a", 1)), /twice/],

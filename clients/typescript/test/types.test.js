@@ -49,8 +49,7 @@ const PROGRAM = `
     typeOf(await step.waitForSignal("a", "a", { schema, timeoutMs: 1 })).is<{ tags: string[]; limit: number }>();
     typeOf(await step.waitForSignal("b", "b")).is<unknown>();
     typeOf(step.emit(new Date())).is<void>();
-    await step.run("c", ({ emit }) => emit(1));
-    await step.run("d", { use: (_job, next) => next({ word: "a" }) }, ({ emit, word }) => emit(word));
+    await step.run("c", () => step.emit(1));
   });
   declare const request: import("node:http").IncomingMessage;
   for await (const event of (await review.enqueue()).events<string>({ after: request.headers["last-event-id"] })) {

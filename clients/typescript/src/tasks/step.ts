@@ -17,15 +17,14 @@ export interface Step {
    * Calls a function, and saves its value as JSON of up to 1 MiB, or more if the app has a `store`. Its exception is
    * saved only if a later step begins.
    *
-   * The function runs again if its worker fails before the save. It can call `save`, `load` and `progress`.
-   * Its argument has the step's own `emit`, which works from any callback.
+   * The function runs again if its worker fails before the save. It can call `save`, `load`, `progress` and `emit`.
    */
-  run<Result>(name: string, action: (own: { emit: Emit }) => Result): Promise<Stored<Awaited<Result>>>;
+  run<Result>(name: string, action: () => Result): Promise<Stored<Awaited<Result>>>;
   /** As the other form, inside a middleware that ends before the save, such as one that provides a transaction. */
   run<Result, Returned>(
     name: string,
     options: StepOptions<Returned>,
-    action: (job: RunningJob & { emit: Emit } & ProvidedBy<Awaited<Returned>>) => Result,
+    action: (job: RunningJob & ProvidedBy<Awaited<Returned>>) => Result,
   ): Promise<Stored<Awaited<Result>>>;
   /** Continues `delayMs` after the job first came here. Meanwhile, it holds no slot. */
   sleep(name: string, delayMs: number): Promise<void>;
@@ -84,8 +83,8 @@ export interface Step {
    * Adds a JSON value of up to 1 MiB to the output that `JobHandle.events` reads. It is saved in the background.
    *
    * A job with steps can call it only inside the function of `run`. Once the job must stop, it throws the reason of
-   * the job's `signal`, except in a callback that nothing awaits. To a library, pass the `emit` that `run` gives its
-   * function, because the context of a callback may be that of another step.
+   * the job's `signal`, except in a callback that nothing awaits. Reading this property in a step binds it to that
+   * step, so pass `step.emit` itself to a library, whose callbacks may have the context of another step.
    */
   readonly emit: Emit;
 }

@@ -39,7 +39,7 @@ export class Steps implements Step {
   async #runFunction<T>(name: string, rest: unknown[]): Promise<T> {
     const [options, action] = (rest.length === 2 ? rest : [{}, ...rest]) as [StepOptions, unknown];
     if (typeof action !== "function" || typeof options !== "object" || rest.length > 2) {
-      throw new TypeError("expected the name of a step, any options, and then a function");
+      throw new TypeError("expected the name of a step, any options, and then a function without arguments");
     }
     checkNames(options, ["use"]);
     if (!["function", "undefined"].includes(typeof options.use)) throw new TypeError("use must be a middleware");
@@ -249,10 +249,9 @@ export class Steps implements Step {
   }
 
   /** Checks the value inside the step's middleware, so that a transaction there rolls back if it cannot be saved. */
-  #call(running: RunningStep, action: (job: object) => unknown, use: Middleware | undefined): Promise<unknown> {
-    const emit = this.#emitFor(running);
+  #call(running: RunningStep, action: (job?: object) => unknown, use: Middleware | undefined): Promise<unknown> {
     const call = async (): Promise<unknown> => {
-      const result = await action(running.job ?? { emit });
+      const result = await (use ? action(running.job) : action());
       if (running.refusal) throw running.refusal;
       // A function that was told to stop may have returned without doing its work.
       this.#host.throwIfStopped();
@@ -261,7 +260,7 @@ export class Steps implements Step {
     if (!use) return enclosure.run(running, call);
 
     const { job } = this.#host;
-    const own = { ...job, input: job.input, signal: job.signal, step: this, emit };
+    const own = { ...job, input: job.input, signal: job.signal, step: this };
     running.job = own;
     return enclosure.run(running, async () => (await surround([use], own, call)) ?? null);
   }

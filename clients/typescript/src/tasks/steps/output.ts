@@ -72,7 +72,7 @@ export class Output {
     if (!other) return only;
 
     const problem = "step.emit cannot tell to which of the running steps a value belongs";
-    const refusal = new Refusal(`${problem}; use the step's own emit, as in step.run(name, ({ emit }) => ...)`);
+    const refusal = new Refusal(`${problem}; use the step's own emit: begin its function with const { emit } = step`);
     for (const step of this.#running) step.refusal = refusal;
     throw refusal;
   }
