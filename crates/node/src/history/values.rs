@@ -16,16 +16,24 @@ pub(super) struct Values {
     by_name: BTreeMap<Arc<str>, Entry>,
     by_last_save: BTreeMap<u64, Arc<str>>,
     bytes: u64,
-    /// The highest number with which the current delivery has dropped each prefix.
-    drops: BTreeMap<Box<str>, u32>,
+    /// The prefixes that the current delivery has dropped.
+    drops: BTreeMap<Box<str>, Dropped>,
     /// The index of the current delivery's first save.
     delivery_start: u64,
     memory_bytes: usize,
 }
 
+#[derive(Clone, Copy)]
+struct Dropped {
+    /// The highest number of the drops of one prefix.
+    number: u32,
+    /// The earliest first save among the names that the latest of them has removed.
+    first_save: Option<u64>,
+}
+
 /// A live name. A save's index counts the job's `Saved` events before it.
 pub(super) struct Entry {
-    /// The index of the first save of this name since it was last dropped.
+    /// The index of the first save of this name since it was last dropped. For a loop, it is that of its first round.
     pub(super) first_save: u64,
     pub(super) last_save: u64,
     number: u32,
@@ -67,7 +75,10 @@ impl Values {
             return;
         }
 
-        let (first_save, earlier_start) = self.remove(name).map_or((index, None), |it| (it.first_save, it.start));
+        let (first_save, earlier_start) = match self.remove(name) {
+            Some(earlier) => (earlier.first_save, earlier.start),
+            None => (self.first_save_of_round(name).unwrap_or(index), None),
+        };
         let is_start = StartedChildren::is_in(json);
         let start = if is_start { Some(place) } else { earlier_start };
         let is_small = form == Form::Value && json.len() <= IN_MEMORY_BYTES_MAX && self.bytes < IN_MEMORY_TOTAL_MAX;
@@ -89,15 +100,14 @@ impl Values {
         let from_prefix = self.by_name.range::<str, _>((Bound::Included(prefix), Bound::Unbounded));
         let matching = from_prefix.take_while(|(name, _)| name.starts_with(prefix));
         let earlier = matching.filter(|(_, entry)| !self.is_later(entry, number));
-        for name in Vec::from_iter(earlier.map(|(name, _)| Arc::clone(name))) {
-            self.remove(&name);
-        }
+        let names = Vec::from_iter(earlier.map(|(name, _)| Arc::clone(name)));
+        let first_save = names.iter().filter_map(|name| self.remove(name)).map(|entry| entry.first_save).min();
 
-        if let Some(highest) = self.drops.get_mut(prefix) {
-            *highest = number.max(*highest);
+        if let Some(dropped) = self.drops.get_mut(prefix) {
+            *dropped = Dropped { number: number.max(dropped.number), first_save };
         } else {
             self.memory_bytes += ENTRY_BYTES + prefix.len();
-            self.drops.insert(prefix.into(), number);
+            self.drops.insert(prefix.into(), Dropped { number, first_save });
         }
     }
 
@@ -129,9 +139,19 @@ impl Values {
         entry.last_save >= self.delivery_start && entry.number > number
     }
 
+    /// A loop `L` is first saved when its first round `$L/` is dropped. A retry from the loop must hide that round too, or its output
+    /// would stay valid and its signals used.
+    fn first_save_of_round(&self, name: &str) -> Option<u64> {
+        if self.drops.is_empty() {
+            return None;
+        }
+        let (outer, own) = name.split_at(name.rfind('/').map_or(0, |slash| slash + 1));
+        self.drops.get(format!("{outer}${own}/").as_str())?.first_save
+    }
+
     fn has_later_drop(&self, name: &str, number: u32) -> bool {
         let mut drops = (1..=name.len()).filter_map(|end| self.drops.get(name.get(..end)?));
-        !self.drops.is_empty() && drops.any(|dropped| *dropped > number)
+        !self.drops.is_empty() && drops.any(|dropped| dropped.number > number)
     }
 
     fn remove(&mut self, name: &str) -> Option<Entry> {

@@ -124,11 +124,15 @@ fn only_the_text_of_saved_steps_remains() {
     assert_eq!(reader.texts(&mail), json!({"intro": "hi", "$chat/say": "one", "$chat/say#2": "two"}));
     assert!(reader.has_ended);
 
+    mail.post("/jobs/0/0/retry?from_step=$chat/say", "").expect(200);
+    mail.settle(&mail.take("wait=5s"), "settle=dead").expect(204);
+    assert_eq!(reader.texts(&mail), json!({"intro": "hi", "$chat/say": "one"}));
+
     mail.post("/jobs/0/0/retry?from_step=chat", "").expect(200);
     let third = mail.take("wait=5s");
     emit(&mail, &third, 0, Some("loser"), &["y"]).expect(204);
     mail.settle(&third, "").expect(204);
-    assert_eq!(reader.texts(&mail), json!({"intro": "hi", "$chat/say": "one"}));
+    assert_eq!(reader.texts(&mail), json!({"intro": "hi"}), "a loop's first round precedes its own first save");
     let from_start = Reader::default().page(&mail, "0s");
     assert!(from_start.contains(&"state dead".to_owned()) && from_start.ends_with(&["end done".to_owned()]));
 
