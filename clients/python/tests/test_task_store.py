@@ -12,7 +12,7 @@ import pytest
 from harness import until
 from mortarmq import ConflictError, InvalidRequestError, JobConflictError, UnavailableError
 from mortarmq._dispatcher.state import STOP_TIMEOUT
-from mortarmq.tasks import App, DirectoryStore, Reject, ResultUnavailableError, step
+from mortarmq.tasks import App, DirectoryStore, Reject, ResultUnavailableError, current_job, step
 
 BIG = "x" * (3 << 20)
 SECRET = "Ada Lovelace"
@@ -382,3 +382,31 @@ def test_an_outage_costs_none_of_many_async_jobs_an_attempt(app, store, serve, m
     store.broken.clear()
     assert [it.result(30) for it in jobs] == list(range(40))
     assert "has not stopped" not in caplog.text
+
+
+def test_an_outage_costs_none_of_many_async_dead_handlers_an_attempt(app, store, serve):
+    attempts, reads, is_back = {}, Counter(), threading.Event()
+
+    def get(path, get=store.get):
+        """Only the handlers, which read the arguments a second time, meet the outage."""
+        reads[path] += 1
+        if reads[path] > 1 and not is_back.is_set():
+            raise ConnectionError("the bucket is down")
+        return get(path)
+
+    @app.task(timeout=1)
+    async def fail(index: int) -> None:
+        raise Reject("no")
+
+    @fail.on_dead
+    async def note(job) -> None:
+        attempts[job.arguments["index"]] = current_job().attempt
+
+    store.get = get
+    jobs = [fail.enqueue(it) for it in range(40)]
+    serve(app, concurrency=len(jobs))
+    until(lambda: all(it.status()["state_name"] == "dead" for it in jobs))
+    time.sleep(2.5)
+    is_back.set()
+    until(lambda: len(attempts) == 40)
+    assert set(attempts.values()) == {1}

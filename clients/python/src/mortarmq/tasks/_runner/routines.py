@@ -50,9 +50,7 @@ class TaskRoutine:
     async def call_async(self, execution: Execution) -> object:
         self._check_project(execution)
         if packed := packed_in(execution.message.value):
-            # In an outage, the job's timeout would pass in the queue of the event loop's executor.
-            read = functools.partial(copy_context().run, read_own, execution, packed)
-            execution.message.value = await run_async(on_thread(read))
+            execution.message.value = await _on_own_thread(functools.partial(read_own, execution, packed))
         return await self._chain.call_async(execution)
 
     def encode_result(self, result: object) -> object:
@@ -97,7 +95,7 @@ class DeadRoutine:
         errors: list[BaseException] = []
         is_blocking = self._announces or packed_in(execution.message.value)
         find = functools.partial(self._handlers_for, execution)
-        for handler in await asyncio.to_thread(find) if is_blocking else find():
+        for handler in await _on_own_thread(find) if is_blocking else find():
             with _collect_error(execution, errors):
                 if handler.is_async:
                     _check_result(execution, await handler.chain.call_async(execution))
@@ -167,6 +165,11 @@ def tracing_middleware(client: Client) -> list[Middleware]:
             yield
 
     return [Middleware(trace)]
+
+
+async def _on_own_thread[T](function: Callable[[], T]) -> T:
+    """In an outage, the job's timeout would pass in the queue of the event loop's executor."""
+    return await run_async(on_thread(functools.partial(copy_context().run, function)))
 
 
 def _log_death(task: Definition, job_id: str, attempts: int, reason: str, _dead_letter_id: str) -> None:
