@@ -410,3 +410,20 @@ def test_an_outage_costs_none_of_many_async_dead_handlers_an_attempt(app, store,
     is_back.set()
     until(lambda: len(attempts) == 40)
     assert set(attempts.values()) == {1}
+
+
+def test_the_end_of_a_round_reads_no_result_of_its_children(create, store):
+    app, reads = create(inline_bytes=500), []
+    store.get = reads.append
+
+    @app.task
+    def child() -> str:
+        return "x" * 1000
+
+    def start(_: None) -> object:
+        step.start("child", child)
+        return step.done(1)
+
+    job = app.task(lambda: step.loop("rounds", start, None), name="parent").enqueue()
+    app.drain()
+    assert (job.result(0), reads) == (1, [])

@@ -88,6 +88,9 @@ class AttemptSteps(Steps):
     async def wait(self, step: OpenStep, jobs: Sequence[Job[Any]], timeout_ms: int | None) -> list[object]:
         name = step.name
         ids = [job._broker_id or await step.offload(job._id, math.inf) for job in jobs]
+        if step.is_hidden:
+            # The end of a round needs no results, which may be large.
+            jobs = []
         if (saved := await step.find("wait")) is MISSING:
             with saving_cancel(step):
                 outcomes = await self._await_outcomes(step, ids, timeout_ms)
@@ -295,7 +298,7 @@ class AttemptSteps(Steps):
     async def _read_results(
         self, step: OpenStep, jobs: Sequence[Job[Any]], outcomes: list[Outcome]
     ) -> dict[str, object]:
-        if not any(is_packed(it.get("value")) for it in outcomes):
+        if not jobs or not any(is_packed(it.get("value")) for it in outcomes):
             return {}
         return await step.offload(read_results, self._execution, {job._id(): job for job in jobs}, outcomes)
 
