@@ -15,6 +15,7 @@ from harness import until
 from mortarmq import Client, InvalidRequestError, NotFoundError
 from mortarmq.tasks import App, JobEvent, Reject, current_job, step
 from mortarmq.tasks._steps import output
+from mortarmq.tasks._steps.saved import SavedValues
 
 
 def stream(job):
@@ -440,3 +441,21 @@ def test_a_retry_that_reports_progress_counts_its_output_once(app):
     handle = job.enqueue()
     app.drain(skip_delays=True, raise_errors=False)
     assert stream(handle)[9:] == [(None, "sent"), (None, "last")]
+
+
+def test_a_retry_without_steps_sends_no_output_beyond_the_limit(app, monkeypatch):
+    sizes, save = [], SavedValues._save
+    monkeypatch.setattr(SavedValues, "_save", lambda self, body: (sizes.append(len(body)), save(self, body)))
+
+    @app.task
+    def job() -> None:
+        if current_job().attempt == 1:
+            say(*["x" * 1_000_000] * 15)
+            raise ValueError
+        say("sent")
+        next(it for it in handle.events() if it.value == "sent")
+        say(*["x" * 1_000_000] * 10)
+
+    handle = job.enqueue()
+    app.drain(skip_delays=True, raise_errors=False)
+    assert (sum(sizes) // 1_000_000, stream(handle)[-1]) == (17, (None, "truncated"))

@@ -356,6 +356,10 @@ class SavedValues(Values):
         self._streamer.wake()
 
     def _save_output(self) -> bool:
+        if not self._has_newest and not self._is_closed:
+            # A job without steps learns only here how much output its earlier attempts have left room for.
+            with suppress(LeaseLostError, MortarMQError, Reject):
+                self.get(PROGRESS)
         try:
             if self._output.has_unsent:
                 self.flush()
