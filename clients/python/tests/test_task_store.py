@@ -427,3 +427,12 @@ def test_the_end_of_a_round_reads_no_result_of_its_children(create, store):
     job = app.task(lambda: step.loop("rounds", start, None), name="parent").enqueue()
     app.drain()
     assert (job.result(0), reads) == (1, [])
+
+
+def test_a_job_outlasts_the_absence_of_the_whole_directory(app, serve, tmp_path, caplog):
+    job = app.task(lambda text: text, name="echo", max_attempts=1).enqueue("a")
+    (tmp_path / "store").rename(tmp_path / "unmounted")
+    serve(app)
+    until(lambda: "cannot use its store" in caplog.text or job.status()["state_name"] == "dead")
+    (tmp_path / "unmounted").rename(tmp_path / "store")
+    assert job.result(20) == "a"

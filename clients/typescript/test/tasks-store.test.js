@@ -372,7 +372,7 @@ test("a directory store keeps whole files inside its directory", async (t) => {
       it.isFile() ? relative(root, join(it.parentPath, it.name)) : [],
     );
   await store.erase("app/a/");
-  assert.equal(await store.get("app/a/1"), undefined);
+  await assert.rejects(store.get("app/a/1"), { code: "ENOENT", path: root });
 
   const bytes = Buffer.alloc(8 * MIB, 1);
   await store.put("app/a/1", bytes);
@@ -384,6 +384,7 @@ test("a directory store keeps whole files inside its directory", async (t) => {
   await putting;
 
   await store.erase("app/a/");
+  assert.equal(await store.get("app/a/1"), undefined);
   assert.deepEqual(files(), ["app/ab/1"]);
   for (const path of ["", "/", "../../outside", "app/../"]) await assert.rejects(store.erase(path), RangeError);
   assert.equal(readFileSync(join(root, "../../outside"), "utf8"), "kept");

@@ -58,6 +58,8 @@ class DirectoryStore:
     def get(self, path: str, /) -> bytes | None:
         with suppress(FileNotFoundError):
             return self._locate(path).read_bytes()
+        # No erasure removes the root, so its absence is an outage, as of a volume that is not mounted.
+        self._root.stat()
         return None
 
     def erase(self, prefix: str, /) -> None:

@@ -1,7 +1,7 @@
 /** A store in a directory. */
 
 import { randomUUID } from "node:crypto";
-import { mkdir, open, readFile, rename, rm } from "node:fs/promises";
+import { access, mkdir, open, readFile, rename, rm } from "node:fs/promises";
 import { dirname, join, resolve } from "node:path";
 import { fileURLToPath } from "node:url";
 
@@ -38,7 +38,10 @@ export function directoryStore(directory: string | URL): Store {
     },
 
     async get(path) {
-      return readFile(locate(path)).catch(ignoreAbsence);
+      const bytes = await readFile(locate(path)).catch(ignoreAbsence);
+      // No erasure removes the root, so its absence is an outage, as of a volume that is not mounted.
+      if (!bytes) await access(root);
+      return bytes;
     },
 
     async erase(prefix) {
