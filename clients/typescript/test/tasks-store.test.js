@@ -408,3 +408,23 @@ test("a slow store does not change the winner of a race against a timer", async 
   await app.drain({ skipDelays: true });
   assert.deepEqual(winners, ["timer", "timer"]);
 });
+
+test("a slow load of a cursor does not change the winner of a race against a timer", async () => {
+  let delayMs = 0;
+  const { app } = newApp({ inlineBytes: 500, before: () => sleep(delayMs) });
+  const winners = [];
+  const task = app.task("task", async (_input, { step }) => {
+    const slow = step.run("slow", () => sleep(600, "slow"));
+    await step.load("cursor");
+    winners.push(await Promise.race([slow, sleep(50, "timer")]));
+    await step.run("next", () => {});
+    await slow;
+    await step.save("cursor", "x".repeat(1000));
+    await step.sleep("nap", HOUR_MS);
+  });
+  await task.enqueue();
+  await app.drain();
+  delayMs = 2500;
+  await app.drain({ skipDelays: true });
+  assert.deepEqual(winners, ["timer", "timer"]);
+});

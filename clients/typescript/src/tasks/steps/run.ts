@@ -368,7 +368,7 @@ export class Run {
       await this.saved.fetch(name);
       await this.#skips.read();
       const found = this.saved.find(name, "value");
-      const saved = found && (await this.saved.unpack(name, found));
+      const saved = found && (await this.turns.whileLoading(this.saved.unpack(name, found)));
       if (saved) this.reporter.skip(name);
       if (!runningStepOf(this.#owner)) this.#cursors.load(name, saved?.value);
       return saved?.value;

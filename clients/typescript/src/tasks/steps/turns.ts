@@ -91,7 +91,9 @@ export class Turns {
   readonly #open = new Set<Turn>();
   /** Those that do not know yet whether they are saved. Any of them may have to come first. */
   readonly #reading = new Set<Turn>();
-  /** For how long those have held up all results, as with a slow store. No result is overdue for that reason. */
+  /** The cursors that are being read from the store. */
+  #loading = 0;
+  /** For how long either has held up the function, as with a slow store. No result is overdue for that reason. */
   #readingMs = 0;
   #readingSince: number | undefined;
   /** The saved results that the function does not have yet, by number. */
@@ -254,6 +256,18 @@ export class Turns {
     }
   }
 
+  /** Surrounds the read of a cursor, which may precede the step that a held result waits for. */
+  async whileLoading<T>(read: Promise<T>): Promise<T> {
+    this.#loading++;
+    this.#advance();
+    try {
+      return await read;
+    } finally {
+      this.#loading--;
+      this.#advance();
+    }
+  }
+
   /** Resolves when only pauses are left. */
   untilIdle(): Promise<void> {
     return new Promise((resolve) => {
@@ -328,12 +342,13 @@ export class Turns {
   readonly #advance = (): void => {
     this.#cancelSuspension?.();
     clearTimeout(this.#holdTimer);
-    if (this.#reading.size > 0) {
+    if (this.#reading.size > 0 || this.#loading > 0) {
       this.#readingSince ??= performance.now();
-      return;
+    } else if (this.#readingSince !== undefined) {
+      this.#readingMs += performance.now() - this.#readingSince;
+      this.#readingSince = undefined;
     }
-    if (this.#readingSince !== undefined) this.#readingMs += performance.now() - this.#readingSince;
-    this.#readingSince = undefined;
+    if (this.#reading.size > 0) return;
 
     if (this.#open.size > this.#paused.size) this.#advanceResults();
     if (this.#open.size > this.#paused.size || this.#busy > 0) return;
@@ -365,6 +380,7 @@ export class Turns {
   #isDue(turn: Turn): boolean {
     if (turn.overlaps && this.#isReacting) return false;
     if (!this.isHeld(turn)) return true;
+    if (this.#loading > 0) return false;
 
     const openMs = performance.now() - turn.openedAt - (this.#readingMs - turn.readingMsBefore);
     const leftMs = (turn.saved?.ms ?? 0) + HOLD_MARGIN_MS / 2 ** this.#misses - openMs;
