@@ -247,3 +247,27 @@ def test_a_direct_call_gets_the_signals_of_its_test(style):
         assert parent() == "early 2030"
     with pytest.raises(RuntimeError, match=r"testing.signals\({'decision': value}\)"):
         child() if style == "blocking" else asyncio.run(child())
+
+
+def test_a_canceled_wait_leaves_its_signal_to_the_next_round(app):
+    async def more() -> None:
+        await asyncio.to_thread(handle.signal, "stop")
+        await asyncio.sleep(1.5)
+
+    async def work(count: int) -> object:
+        stop = asyncio.create_task(step.await_for_signal("stop", "stop"))
+        page = asyncio.create_task(step.arun("page", asyncio.sleep, count))
+        await asyncio.wait([stop, page], return_when=asyncio.FIRST_COMPLETED)
+        if stop.done():
+            return step.done(count)
+        stop.cancel()
+        await step.arun("more", more)
+        return count + 1
+
+    @app.task
+    async def job() -> int:
+        return await step.aloop("work", work, 0)
+
+    handle = job.enqueue()
+    app.drain()
+    assert handle.result(0) == 1

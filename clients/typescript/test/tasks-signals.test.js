@@ -264,3 +264,75 @@ test("a loop cannot use a signal in each round, even if a wait before it has use
   await (await task.enqueue()).signal("go");
   await assert.rejects(app.drain(), /an earlier round of a loop has used the signal "go"/);
 });
+
+/** A loop whose first wait gets the signal after it has lost. `after` gets that wait, and can end the loop. */
+async function loseThenSignal(after) {
+  const { app, task } = define((step) =>
+    step.loop("work", 0, async (round) => {
+      const stop = step.waitForSignal("stop", "stop");
+      const winner = await Promise.race([stop, step.run("page", () => (round === 0 ? null : sleep(1000)))]);
+      if (winner === "stop") return step.done(round);
+
+      await step.run("more", () => job.signal("stop", "stop").then(() => sleep(1500)));
+      return (await after(step, stop)) ?? round + 1;
+    }),
+  );
+  const job = await task.enqueue();
+  await app.drain({ skipDelays: true });
+  return job.result(SOON);
+}
+
+test("a wait that has lost its race leaves the signal to the next round, also after a resume", async () => {
+  assert.equal(await loseThenSignal(() => undefined), 1);
+  assert.equal(await loseThenSignal((step) => step.sleep("nap", HOUR_MS)), 1);
+});
+
+test("a wait that has lost its race uses the signal if its round takes it up again", async () => {
+  for (const take of [(stop) => stop, (stop) => stop.then(String), (stop) => Promise.any([stop])]) {
+    const handle = async (_step, stop) => void (await take(stop));
+    await assert.rejects(loseThenSignal(handle), /an earlier round of a loop has used the signal "stop"/);
+  }
+});
+
+for (const combinator of ["all", "race"]) {
+  test(`a wait in Promise.${combinator} uses its signal`, async () => {
+    const { app, task } = define((step, isNumbered) =>
+      step.loop("chat", 0, async (round) => {
+        const message = step.waitForSignal("message", isNumbered ? `message-${round}` : "message");
+        await Promise[combinator]([message, step.run("work", () => sleep(combinator === "race" ? 500 : 0))]);
+        return round === 1 ? step.done(round) : round + 1;
+      }),
+    );
+    const job = await task.enqueue(true);
+    for (const round of [0, 1]) await job.signal(`message-${round}`);
+    await app.drain();
+    const { signals } = await (await fetch(`${broker.url}/v1/jobs/${job.id}/signals`)).json();
+    assert.deepEqual(
+      signals.map((it) => it.used_by),
+      ["$chat/message", "$chat/message"],
+    );
+
+    await (await task.enqueue(false)).signal("message");
+    await assert.rejects(app.drain(), /an earlier round of a loop has used the signal "message"/);
+  });
+}
+
+test("a timeout that ends the attempt beside other steps keeps its deadline", async () => {
+  const { app, task } = define(
+    (step) =>
+      Promise.all([
+        (async () => {
+          await step.waitForSignal("wait", "go", { timeoutMs: 50 }).finally(() => sleep(600));
+        })(),
+        (async () => {
+          await step.run("first", () => sleep(300));
+          await step.run("second", () => {});
+        })(),
+      ]),
+    { maxAttempts: 1 },
+  );
+  const job = await task.enqueue();
+  await assert.rejects(app.drain(), SignalTimeoutError);
+  const { $step, until, timed_out } = (await savedBy(job)).wait;
+  assert.deepEqual([$step, until < Date.now(), timed_out], ["signal", true, undefined]);
+});

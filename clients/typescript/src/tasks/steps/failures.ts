@@ -21,6 +21,8 @@ export interface Unsaved {
   /** Sets the step's value. With `isTentative`, the value says that only other branches have gone on. */
   save(isTentative: boolean): void;
   isTentative?: boolean;
+  /** Replaces a tentative value, if the retry needs more than that the step is open, such as its deadline. */
+  open?: Form;
 }
 
 export class Failures {
@@ -67,13 +69,13 @@ export class Failures {
   }
 
   /** Returns the error with which the attempt fails, and the steps with a tentative value, which must run again. */
-  leave(error: unknown): { failure: unknown; tentative: string[] } {
+  leave(error: unknown): { failure: unknown; tentative: Unsaved[] } {
     const unsaved = [...this.#unsaved.keys()];
     this.#unsaved.clear();
     const causes = causesOf(error);
     // A sibling may have acted on the other errors. But if no step's error leaves, this one may stand for any.
     const leaving = unsaved.filter(({ errors }) => errors.some((it) => causes.has(it)));
-    const tentative = (leaving.length > 0 ? leaving : unsaved).filter((it) => it.isTentative).map(({ name }) => name);
+    const tentative = (leaving.length > 0 ? leaving : unsaved).filter((it) => it.isTentative);
 
     for (const cause of causes) {
       const passed = this.#passed.get(cause);

@@ -13,7 +13,7 @@ import type { Host } from "./host.js";
 import { Output } from "./output.js";
 import { Overtakes } from "./overtakes.js";
 import { Reporter } from "./progress.js";
-import { follow, watchForRace } from "./races.js";
+import { follow, watchForRace, type Uptake } from "./races.js";
 import { pendingFollowUps, Refusal } from "./refusal.js";
 import { hiddenName, Scope } from "./saved/names.js";
 import { SavedValues, type Digests, type Form, type Forms } from "./saved/index.js";
@@ -135,12 +135,13 @@ export class Run {
   }
 
   /** Returns the promise of a sleep or wait that has just been called. */
-  watchPause<T>(name: string, promise: Promise<T>): Promise<T> {
+  watchPause<T>(name: string, promise: Promise<T>, uptake?: Uptake): Promise<T> {
     const { prefix } = this.scope;
-    return watchForRace(promise, () => {
+    const onRace = (): void => {
       // A race against the job's signal loses nothing at a suspension. The first listener is that of the requests.
       if (getEventListeners(this.#host.job.signal, "abort").length <= 1) this.turns.markRaced(prefix + name);
-    });
+    };
+    return watchForRace(promise, onRace, uptake);
   }
 
   /** A wait that the function has not asked for, and that has no value. */
@@ -277,19 +278,25 @@ export class Run {
   }
 
   /**
-   * As `complete`, for a value that its save uses up. The save follows the handover and precedes the next step, so that
-   * a step that has lost the last race of its round leaves the value to a later round.
+   * As `complete`, for a value that its save uses up. The save begins when the function takes the value, and precedes
+   * the next step, so that a step that has lost its race leaves the value to a later round.
    */
-  async consume(turn: Turn, { form, value, ...options }: Result): Promise<Ending> {
+  async consume(turn: Turn, { form, value, ...options }: Result, uptake: Uptake): Promise<Ending> {
     const { scope } = this;
     await this.turns.end(turn);
     await this.turns.handOver(turn);
     if (scope.hasEnded) return forever();
 
-    this.saved.setForm(turn.name, { ...form, order: turn.order }, options);
-    this.#deciding = this.saved.flush();
-    // The next step gets the error.
-    this.#deciding.catch(() => undefined);
+    const { order } = turn;
+    const save = async (): Promise<void> => {
+      this.saved.setForm(turn.name, { ...form, order }, options);
+      await this.saved.flush();
+    };
+    uptake.whenTaken(() => {
+      if (scope.hasEnded) return;
+      this.#deciding = save();
+      this.#deciding.catch((error: unknown) => this.fail(error));
+    });
     return { value };
   }
 
@@ -384,7 +391,7 @@ export class Run {
   explain(error: unknown): unknown {
     this.#hasThrown = true;
     const { failure, tentative } = this.#failures.leave(error);
-    for (const name of tentative) this.saved.setForm(name, { $step: "open" });
+    for (const { name, open } of tentative) this.saved.setForm(name, open ?? { $step: "open" });
     return failure;
   }
 

@@ -3,9 +3,10 @@
 import { formatIssues, type StandardSchema } from "../input.js";
 import { checkSignalName, SignalTimeoutError } from "../signals.js";
 import type { Host } from "./host.js";
+import type { Uptake } from "./races.js";
 import { Refusal } from "./refusal.js";
 import type { Ending, Run } from "./run.js";
-import type { Forms, SavedValues } from "./saved/index.js";
+import type { Form, Forms, SavedValues } from "./saved/index.js";
 import { pauseUntil } from "./suspension.js";
 import type { Turn } from "./turns.js";
 
@@ -13,6 +14,7 @@ export interface SignalWait {
   signal: string;
   schema: StandardSchema | undefined;
   timeoutMs: number;
+  uptake: Uptake;
 }
 
 /** Ends with the signal's value, or at the timeout. The job may be suspended instead. */
@@ -31,11 +33,11 @@ export async function awaitSignal(
     );
   }
   if (saved && "value" in saved) return run.replay(turn, saved, await convert(wait, saved.value));
-  if (saved?.timed_out) return fail(run, turn, saved, new SignalTimeoutError(signal));
 
   const deadline = Math.ceil(Date.now() + Math.max(timeoutMs, 0));
   const until = saved ? saved.until : Number.isSafeInteger(deadline) ? deadline : null;
   const waiting = { $step: "signal", signal, until } as const;
+  if (saved?.timed_out) return fail(run, turn, saved, waiting, new SignalTimeoutError(signal));
   if (!saved) run.saved.setForm(turn.name, waiting);
   turn.onOvertaken = () => {
     run.saved.setForm(turn.name, { ...waiting, order: turn.order });
@@ -57,11 +59,11 @@ export async function awaitSignal(
         run.saved.setForm(turn.name, form, { usedSignal: signal });
         throw error;
       });
-      return run.consume(turn, { form, value, usedSignal: signal });
+      return run.consume(turn, { form, value, usedSignal: signal }, wait.uptake);
     }
     if (isLate) {
       const error = until === null ? unsupplied(signal) : new SignalTimeoutError(signal);
-      return fail(run, turn, () => ({ ...waiting, timed_out: true }), error);
+      return fail(run, turn, () => ({ ...waiting, timed_out: true }), waiting, error);
     }
 
     const { untilMs, wakeAtMs } = pauseUntil(until ?? Infinity, checks);
@@ -69,8 +71,9 @@ export async function awaitSignal(
   }
 }
 
-async function fail(run: Run, turn: Turn, form: Parameters<Run["defer"]>[1], error: Error): Promise<Ending> {
-  return { error, unsaved: await run.defer(turn, form, [error]) };
+async function fail(run: Run, turn: Turn, form: Form | (() => Form), open: Form, error: Error): Promise<Ending> {
+  const unsaved = await run.defer(turn, form, [error]);
+  return { error, unsaved: unsaved && { ...unsaved, open } };
 }
 
 /** A loop that waits for one name in each round would otherwise get the same value for ever. */
