@@ -20,6 +20,7 @@ SECRET = "salary"
 MESSAGE = {"payload": SECRET}
 T = "/v1/topics/{topic}"
 LEASE = {"topic": "{topic}", "receipt_handle": "0:0:1"}
+JOB_PATHS = ["/v1/jobs/{id}", T + "/jobs/{partition}/{offset}"]
 JOB_CHANGES = {"cancel": "", "reschedule": "delay_ms=60000", "retry": ""}
 
 # The routes that read or change a queue's messages, or where they go, each with a query and a body. `{topic}` is the
@@ -42,6 +43,10 @@ GUARDED: dict[str, list[tuple[str, Any]]] = {
     f"GET {T}/jobs/{{partition}}/{{offset}}/progress": [("", None)],
     "GET /v1/jobs/{id}/progress": [("", None)],
     "GET /v1/jobs/{id}/position": [("", None)],
+    "GET /v1/jobs/{id}/key": [("", None)],
+    **{f"GET {job}/events": [("", None), ("wait=10ms", None)] for job in JOB_PATHS},
+    **{f"GET {job}/signals": [("", None), ("name=go", None)] for job in JOB_PATHS},
+    **{f"POST {job}/signals/{{name}}": [("", {})] for job in JOB_PATHS},
     "GET /v1/jobs/{id}": [("", None), ("wait=10ms", None)],
     **{f"POST /v1/jobs/{{id}}/{verb}": [(query, {})] for verb, query in JOB_CHANGES.items()},
     **{f"POST /v1/jobs/{verb}": [(query, {"ids": ["{id}"]})] for verb, query in JOB_CHANGES.items()},
