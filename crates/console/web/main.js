@@ -1,5 +1,6 @@
 // Signs in, then shows the page that the URL names.
 
+import { ignoreRepeats } from "./components/form.js";
 import { applyTheme, header, markSection, showTitle, staleBanner } from "./components/header.js";
 import { empty, heading } from "./components/widgets.js";
 import { lookForTasks } from "./lib/api.js";
@@ -101,6 +102,7 @@ function show() {
 }
 
 applyTheme();
+ignoreRepeats();
 await signIn();
 await lookForTasks();
 document.body.replaceChildren(header(main), staleBanner(), main);

@@ -35,6 +35,30 @@ export function form(fields, actions, submit) {
   return element;
 }
 
+/**
+ * Ignores the second half of a double click in all forms and dialogs, and a held Enter key. Either would repeat a fast
+ * action, or press the button that has appeared in its place.
+ * @returns {void}
+ */
+export function ignoreRepeats() {
+  /** @type {(event: Event, selector: string) => void} */
+  const ignore = (event, selector) => {
+    if (!(event.target instanceof Element && event.target.closest(selector))) return;
+    event.preventDefault();
+    event.stopPropagation();
+  };
+  /** @type {(event: MouseEvent) => void} */
+  const onclick = (event) => {
+    if (event.detail > 1) ignore(event, ":is(form, dialog) button");
+  };
+  /** @type {(event: KeyboardEvent) => void} */
+  const onkeydown = (event) => {
+    if (event.repeat && event.key === "Enter") ignore(event, "button, input, select");
+  };
+  addEventListener("click", onclick, { capture: true });
+  addEventListener("keydown", onkeydown, { capture: true });
+}
+
 /** @type {(error: unknown) => HTMLElement} */
 export const failure = (error) =>
   h("p", { class: "notice bad" }, readable(error instanceof Error ? error.message : String(error)));
@@ -69,8 +93,6 @@ export function openDialog(title, ...content) {
 export function changeDialog(title, fields, verb, submit) {
   const close = closeButton("Close");
   const confirm = submitButton(verb);
-  // The second half of the double click that opened the dialog can land on this button.
-  confirm.onclick = ({ detail }) => detail <= 1;
 
   const run = async () => {
     const result = await submit().finally(refresh);
