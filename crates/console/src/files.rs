@@ -103,6 +103,7 @@ const FILES: &[(&str, &str)] = files![
     "tasks/figures.js",
     "tasks/workers.js",
     "users/dialogs.js",
+    "users/grants.js",
 ];
 
 #[cfg(test)]

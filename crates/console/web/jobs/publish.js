@@ -75,9 +75,9 @@ export function storedNotice(topic, { partition, offset, id, canceled }, group) 
 }
 
 /**
- * A field cannot hold all bytes, so `read` returns the parts of `initial` that were not edited as they are. A message
- * for an exchange has no `topic`.
- * @type {(topic: string | undefined, initial?: Outgoing) => { fields: Child, read: () => Outgoing }}
+ * `read` changes only the edited parts of `base`, which defaults to `initial`, because a field cannot hold all bytes. A
+ * message for an exchange has no `topic`.
+ * @type {(topic: string | undefined, initial?: Outgoing) => { fields: Child, read: (base?: Outgoing) => Outgoing }}
  */
 export function messageFields(topic, initial = EXAMPLE) {
   const { text, isValid } = decode(fromBase64(initial.payload), { isCut: false });
@@ -107,10 +107,10 @@ export function messageFields(topic, initial = EXAMPLE) {
   ];
 
   const shown = { payload: payload.value, key: key.value, headers: headers.value, priority: priority.value };
-  const read = () => ({
-    ...initial,
+  const read = (base = initial) => ({
+    ...base,
     ...(payload.value !== shown.payload && { payload: isValid ? toBase64(payload.value) : payload.value }),
-    ...(key.value !== shown.key && { key: key.value || undefined }),
+    ...(key.value !== shown.key && { key: key.value || undefined, key_encoding: initial.key_encoding }),
     ...(headers.value !== shown.headers && { headers: parseHeaders(headers.value) }),
     ...(priority.value !== shown.priority && { priority: Number(priority.value), partition: undefined }),
   });

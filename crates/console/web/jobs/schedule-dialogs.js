@@ -52,45 +52,56 @@ function runDialog(topic, name) {
 /** @type {(topic: string) => void} */
 function createDialog(topic) {
   const name = nameInput();
-  const { fields, save } = editor(topic, {});
+  const { fields, apply } = editor(topic, {});
 
   changeDialog("Create a schedule", [field("Name", name, NAME_HINT), fields], "Create", async () => {
     const path = topicPath(topic, "schedules", nameIn(name));
-    /** @type {ScheduleView | undefined} */
-    const existing = await unlessMissing(request("GET", path));
-    if (existing) throw new Error("A schedule of this name exists. Change it, or choose another name.");
-    return save(path);
+    if (await readSchedule(path)) throw new Error("A schedule of this name exists. Change it, or choose another name.");
+    await request("PUT", path, { body: apply({}) });
+    return undefined;
   });
 }
+
+/** @type {(path: string) => Promise<ScheduleView | undefined>} */
+const readSchedule = (path) => unlessMissing(request("GET", path, { query: { payload_encoding: "base64" } }));
 
 /** @type {(topic: string, name: string) => Promise<void>} */
 async function editDialog(topic, name) {
   const path = topicPath(topic, "schedules", name);
-  /** @type {ScheduleView} */
-  const current = await request("GET", path, { query: { payload_encoding: "base64" } });
-  if (!current.message) throw new Error("Changing a schedule here needs the consume grant.");
+  const read = async () => {
+    const schedule = await readSchedule(path);
+    if (!schedule) throw new Error("This schedule has been deleted in the meantime.");
+    if (!schedule.message) throw new Error("Changing a schedule here needs the consume grant.");
+    return schedule;
+  };
+  const { fields, apply } = editor(topic, await read());
   // A second click may have opened it already.
   if (document.querySelector("dialog[open]")) return;
 
-  const { fields, save } = editor(topic, current);
-  changeDialog(`Change schedule ${name}`, fields, "Save", () => save(path));
+  changeDialog(`Change schedule ${name}`, fields, "Save", async () => {
+    await request("PUT", path, { body: apply(await read()) });
+    return undefined;
+  });
 }
 
-/** @type {(topic: string, current: Partial<ScheduleView>) => { fields: Child, save: (path: string) => Promise<undefined> }} */
-function editor(topic, current) {
+/**
+ * `apply` returns the definition of the current schedule, with the user's edits of `shown`.
+ * @type {(topic: string, shown: Partial<ScheduleView>) => { fields: Child, apply: (current: Partial<ScheduleView>) => object }}
+ */
+function editor(topic, shown) {
   const kind = select(
     { cron: "By a cron expression", interval: "At an interval" },
-    current.interval_ms ? "interval" : "cron",
+    shown.interval_ms ? "interval" : "cron",
   );
   const cron = h("input", {
     required: true,
     spellcheck: "false",
-    value: current.cron ?? "",
+    value: shown.cron ?? "",
     placeholder: "0 9 * * MON-FRI",
   });
-  const zone = h("input", { required: true, spellcheck: "false", value: current.time_zone ?? "UTC" });
-  const interval = durationField("Every", current.interval_ms ?? 60_000);
-  const message = messageFields(topic, /** @type {Outgoing | undefined} */ (current.message));
+  const zone = h("input", { required: true, spellcheck: "false", value: shown.time_zone ?? "UTC" });
+  const interval = durationField("Every", shown.interval_ms ?? 60_000);
+  const message = messageFields(topic, /** @type {Outgoing | undefined} */ (shown.message));
 
   const calendar = h(
     "div",
@@ -105,15 +116,25 @@ function editor(topic, current) {
   kind.onchange = showTiming;
   showTiming();
 
-  /** @type {(path: string) => Promise<undefined>} */
-  const save = async (path) => {
-    const times =
-      kind.value === "cron"
-        ? { cron: cron.value.trim(), time_zone: zone.value.trim() }
-        : { interval_ms: interval.ms() };
-    await request("PUT", path, { body: { ...times, message: message.read() } });
+  /** @type {(current: Partial<ScheduleView>) => object} */
+  const times = (current) => {
+    const unchanged = { cron: current.cron, time_zone: current.time_zone, interval_ms: current.interval_ms };
+    if (kind.value !== "cron") return interval.ms() === shown.interval_ms ? unchanged : { interval_ms: interval.ms() };
+
+    const [expression, time_zone] = [cron.value.trim(), zone.value.trim()];
+    const [keepsCron, keepsZone] = [expression === shown.cron, time_zone === shown.time_zone];
+    if (keepsCron && keepsZone) return unchanged;
+    return {
+      cron: (keepsCron && current.cron) || expression,
+      time_zone: (keepsZone && current.time_zone) || time_zone,
+    };
   };
-  return { fields: [field("Repeat", kind), timing, message.fields], save };
+  /** @type {(current: Partial<ScheduleView>) => object} */
+  const apply = (current) => ({
+    ...times(current),
+    message: message.read(/** @type {Outgoing | undefined} */ (current.message)),
+  });
+  return { fields: [field("Repeat", kind), timing, message.fields], apply };
 }
 
 /** @type {(topic: string, name: string) => void} */

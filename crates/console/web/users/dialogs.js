@@ -1,22 +1,15 @@
 // The buttons and dialogs that create, change and delete a user.
 
-import { changeDialog, dangerDialog, NAME_HINT, nameIn, nameInput, select } from "../components/form.js";
+import { changeDialog, dangerDialog, NAME_HINT, nameIn, nameInput } from "../components/form.js";
 import { button, field } from "../components/widgets.js";
 import { request } from "../lib/api.js";
 import { toBase64 } from "../lib/bytes.js";
 import { h } from "../lib/dom.js";
 import { authorization, identity, remember } from "../lib/session.js";
+import { grantFields } from "./grants.js";
 
 /** @import { Child } from "../lib/dom.js" */
-/** @import { Action, Grant, UserView } from "#api" */
-
-/** The grants that take patterns. @type {[Action, string, string][]} */
-const ACTIONS = [
-  ["produce", "Produce", "Names or prefixes, separated by spaces, such as: orders emails.* @shop:*"],
-  ["read", "Read", "Allows reading messages, jobs and errors, without changing any."],
-  ["consume", "Consume", "Also allows reading, and changing jobs."],
-  ["create", "Create", "Allows creating topics and exchanges."],
-];
+/** @import { UserView } from "#api" */
 
 /** @type {() => HTMLElement} */
 export const newUserButton = () => button("Create a user", createDialog, { class: "primary" });
@@ -37,31 +30,6 @@ const userPath = (...names) => ["v1", "users", ...names].map(encodeURIComponent)
 /** @type {() => HTMLInputElement} */
 const passwordInput = () => h("input", { type: "password", autocomplete: "new-password", required: true });
 
-/** @type {(grants: Grant[]) => { fields: Child, read: () => Grant[] }} */
-function grantFields(grants) {
-  const rows = ACTIONS.map(([action, label, hint]) => {
-    const patterns = grants.flatMap((grant) => (grant.action === action ? (grant.patterns ?? []) : []));
-    const input = h("input", { autocapitalize: "none", spellcheck: "false", value: patterns.join(" ") });
-    return { action, input, element: field(label, input, hint) };
-  });
-  const isAdmin = grants.some(({ action }) => action === "admin");
-  const admin = select({ no: "No", yes: "Yes: everything, on all topics" }, isAdmin ? "yes" : "no");
-
-  const read = () => {
-    /** @type {Grant[]} */
-    const chosen = admin.value === "yes" ? [{ action: "admin" }] : [];
-    for (const { action, input } of rows) {
-      const patterns = input.value.match(/[^\s,]+/g);
-      if (patterns) chosen.push({ action, patterns });
-    }
-    return chosen;
-  };
-  return {
-    fields: [rows.map(({ element }) => element), field("Admin", admin, "Only the root user can give it.")],
-    read,
-  };
-}
-
 /** @returns {void} */
 function createDialog() {
   const name = nameInput();
@@ -71,7 +39,7 @@ function createDialog() {
   const fields = [field("Name", name, NAME_HINT), field("Password", password), grants.fields];
 
   changeDialog("Create a user", fields, "Create", async () => {
-    const body = { username: nameIn(name), password: password.value, grants: grants.read() };
+    const body = { username: nameIn(name), password: password.value, grants: grants.apply([]) };
     await request("POST", "v1/users", { body });
     return undefined;
   });
@@ -79,9 +47,11 @@ function createDialog() {
 
 /** @type {(user: UserView) => void} */
 function grantsDialog({ username, grants = [] }) {
-  const { fields, read } = grantFields(grants);
+  const { fields, apply } = grantFields(grants);
   changeDialog(`Grants of ${username}`, fields, "Save", async () => {
-    await request("PUT", userPath(username, "grants"), { body: { grants: read() } });
+    /** @type {UserView} */
+    const current = await request("GET", userPath(username));
+    await request("PUT", userPath(username, "grants"), { body: { grants: apply(current.grants ?? []) } });
     return undefined;
   });
 }
