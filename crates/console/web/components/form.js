@@ -8,7 +8,7 @@ import { button, field } from "./widgets.js";
 /** @import { Attributes, Child, Children } from "../lib/dom.js" */
 
 /**
- * A form that runs `submit` once at a time, and shows its result or its error.
+ * A form that runs `submit` once at a time, and shows its error, or its result until the next edit.
  * @param {Child} fields
  * @param {Child} actions Must include a submit button.
  * @param {() => Promise<Child>} submit
@@ -32,6 +32,7 @@ export function form(fields, actions, submit) {
     }
   };
   const element = h("form", { class: "stack", onsubmit }, fields, outcome, h("div", { class: "row actions" }, actions));
+  element.oninput = () => outcome.querySelector(".good")?.remove();
   return element;
 }
 

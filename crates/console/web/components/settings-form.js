@@ -1,10 +1,10 @@
 // Edits the settings of a topic or group. Their types and descriptions come from the node's OpenAPI document.
 
-import { request } from "../lib/api.js";
+import { ApiError, request } from "../lib/api.js";
 import { h } from "../lib/dom.js";
 import { duration, plural, readable, size } from "../lib/format.js";
 import { live, refresh } from "../lib/live.js";
-import { closeButton, form, openDialog, submitButton } from "./form.js";
+import { closeButton, failure, form, openDialog, submitButton } from "./form.js";
 import { badge, button, field, muted, warningLines } from "./widgets.js";
 
 /** @import { Reader } from "../lib/live.js" */
@@ -82,7 +82,7 @@ export function settingsForm({ signal, path, level, initial, schema, forbidden, 
   // The fields are already filled, so there is no loading to show.
   poll.replaceChildren();
 
-  const save = async () => {
+  const send = async () => {
     const edits = rows
       .filter((row) => row.isEdited)
       .map((row) => ({ row, text: row.control.value, value: row.parse() }));
@@ -102,8 +102,25 @@ export function settingsForm({ signal, path, level, initial, schema, forbidden, 
     if (changes.length === 0) return "Nothing was changed.";
     return [`Saved ${Object.keys(body).join(", ")}.`, warningLines(warnings)];
   };
+  const save = async () => {
+    for (const row of rows) row.mark();
+    try {
+      return await send();
+    } catch (error) {
+      const refused = refusedRow(rows, error);
+      if (!refused) throw error;
+      refused.mark(error);
+      return undefined;
+    }
+  };
   const fields = h("div", { class: "settings" }, ...rows.map(({ element }) => element));
   return form([fields, poll], forbidden ? muted(forbidden) : [actions, submitButton("Save changes")], save);
+}
+
+/** The edited setting that a refusal names first. It only decides where the text appears. @type {(rows: Row[], error: unknown) => Row | undefined} */
+function refusedRow(rows, error) {
+  if (!(error instanceof Error) || (error instanceof ApiError && error.isTemporary)) return undefined;
+  return error.message.split(/\W+/).flatMap((word) => rows.filter(({ key, isEdited }) => isEdited && key === word))[0];
 }
 
 /** The field of one setting, with its source. An empty field stands for "unset". */
@@ -114,8 +131,9 @@ class Row {
   #unset = button("Unset", () => {
     this.control.value = "";
     this.control.focus();
-    this.#edit();
+    this.control.dispatchEvent(new Event("input", { bubbles: true }));
   });
+  #error = h("div", { role: "alert", hidden: true });
 
   /**
    * @param {string} key
@@ -140,7 +158,7 @@ class Row {
       withoutMarkdown(description).replace(/ Accepts .*/, ""),
       type === "string" && !names && ` Enter ${EMPTY} for an empty one.`,
     ]);
-    this.control.after(h("div", { class: "row small source" }, this.#source, this.#unset));
+    this.control.after(h("div", { class: "row small source" }, this.#source, this.#unset), this.#error);
   }
 
   /** @type {(current: Configured) => void} */
@@ -156,6 +174,17 @@ class Row {
     const text = value === "" ? EMPTY : String(value ?? "");
     if (this.control.value !== text) this.control.value = text;
     this.#meaning.textContent = inUnits(this.key, Number(text));
+  }
+
+  /** Shows an error at the field, or without one removes it. @type {(error?: unknown) => void} */
+  mark(error) {
+    this.#error.hidden = !error;
+    this.control.ariaInvalid = error ? "true" : null;
+    this.#error.replaceChildren(error ? failure(error) : "");
+    if (!error) return;
+
+    this.control.focus();
+    this.element.scrollIntoView({ block: "center" });
   }
 
   /** A value with a unit stays text, which the node parses. @returns {Value} */
@@ -182,6 +211,7 @@ class Row {
   /** @returns {void} */
   #edit() {
     this.isEdited = true;
+    this.mark();
     this.#showSource("not saved", "warn");
     this.#meaning.textContent = inUnits(this.key, Number(this.control.value));
   }
