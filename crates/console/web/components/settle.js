@@ -8,7 +8,7 @@ import { refresh } from "../lib/live.js";
 import { nameText } from "../lib/names.js";
 import { needsOwner } from "../lib/session.js";
 import { closeButton, failure, form, openDialog } from "./form.js";
-import { badge, button, field, muted, userText } from "./widgets.js";
+import { badge, button, field, foldedText, muted, table, userText } from "./widgets.js";
 
 /** @import { Child } from "../lib/dom.js" */
 /** @import { Reader } from "../lib/live.js" */
@@ -26,6 +26,8 @@ import { badge, button, field, muted, userText } from "./widgets.js";
  * @property {string} id The id that the topic had before the page read its dead letters.
  * @property {Place[]} [places] All dead letters, if absent.
  * @property {{ reason: string, error: string }} [cause] What the places have in common.
+ * @property {string[]} [errors] The exact error of each place.
+ * @property {string} [caveat] How the selection differs from what the page suggests.
  */
 
 /** @typedef {Selection & { action: Action, signal: AbortSignal }} Operation */
@@ -33,6 +35,7 @@ import { badge, button, field, muted, userText } from "./widgets.js";
 /** The most sequences that one request may name. */
 const SEQUENCES_MAX = 1024;
 const PROGRESS_MS = 400;
+const ERRORS_MAX = 5;
 
 export const RECREATED = "This topic was deleted and created again since the page read it. Reload the page.";
 
@@ -78,6 +81,26 @@ export function errorText({ error }) {
 /** @type {(cause: { reason: string, error: string }) => Child} */
 export const causeLine = (cause) => h("p", {}, badge(words(cause.reason), "bad"), " ", errorText(cause));
 
+/** The commonest texts of a cause that merges several. @type {(errors: string[]) => Child} */
+function exactErrors(errors) {
+  const texts = [...Map.groupBy(errors, String)].sort(([, one], [, other]) => other.length - one.length);
+  if (texts.length < 2) return undefined;
+
+  const list = table(
+    "Exact errors",
+    [
+      { title: "Count", class: "number tight", cell: ([, all]) => count(all.length) },
+      { title: "Exact error", class: "text rest", cell: ([text]) => foldedText(text) },
+    ],
+    texts.slice(0, ERRORS_MAX),
+    ([text]) => text,
+  );
+  return [
+    list,
+    texts.length > ERRORS_MAX && muted(`These are ${ERRORS_MAX} of ${count(texts.length)} different errors.`),
+  ];
+}
+
 /** The buttons that redrive and purge. @type {(selection: Selection) => Child} */
 export const settleButtons = (selection) => [settleButton("redrive", selection), settleButton("purge", selection)];
 
@@ -90,11 +113,12 @@ export function settleButton(action, selection) {
 
 /** @type {(action: Action, selection: Selection) => Promise<void>} */
 async function settleDialog(action, selection) {
-  const { topic, places, cause } = selection;
+  const { topic, places, cause, errors = [], caveat } = selection;
   const { verb, past, counter, effect } = WORDS[action];
   const content = h("div", { class: "stack" }, h("p", { class: "loading" }, "Dry run…"));
   const stop = new AbortController();
-  const dialog = openDialog(`${verb} dead letters of ${nameText(topic)}`, cause && causeLine(cause), content);
+  const scope = [cause && causeLine(cause), exactErrors(errors), caveat && h("p", { class: "notice warn" }, caveat)];
+  const dialog = openDialog(`${verb} dead letters of ${nameText(topic)}`, scope, content);
   /** @type {(...children: Child[]) => void} */
   const finish = (...children) => {
     const close = closeButton("Close");

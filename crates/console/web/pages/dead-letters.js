@@ -37,7 +37,7 @@ export function deadLettersPage({ signal, topic, query }) {
     const cause = causes.find(({ key }) => key === causeKey({ reason: reason ?? "", error }));
     const back = h("a", { href: withQuery({}) }, "All causes");
     const gone = h("div", { class: "card" }, empty(absence(status), back));
-    const selected = cause ? letterList(status.scan, cause, page, back) : gone;
+    const selected = cause ? letterList(status, cause, page, back) : gone;
     return [
       h(
         "div",
@@ -114,17 +114,34 @@ function coverage({ group, scan }) {
   );
 }
 
-/** @type {(scan: DeadLetterScan, cause: Cause) => Child} */
-const actions = ({ topic, id }, cause) =>
-  settleButtons({ topic, id, cause, places: cause.letters.map(({ message }) => message) });
+/** Marks a count that covers only the dead letters that were read. @type {(scan: DeadLetterScan) => string} */
+const atLeast = (scan) => (scan.unread.length > 0 ? "≥ " : "");
+
+/** Acts on the dead letters of a cause, or on all. @type {(status: Status, cause?: Cause) => Child} */
+function actions({ group, scan }, cause) {
+  const unread = scan.unread.reduce((sum, { depth }) => sum + depth, 0);
+  const gap = scan.isCurrent(group)
+    ? unread > 0 && `${plural(unread, "dead letter")} ${unread === 1 ? "was" : "were"} not read.`
+    : "The topic may have dead letters that were not read.";
+  const effect = cause ? "Any of them with this cause stay." : "This includes them, whatever their cause.";
+
+  return settleButtons({
+    topic: scan.topic,
+    id: scan.id,
+    cause,
+    places: cause?.letters.map(({ message }) => message),
+    errors: cause?.letters.map(({ error }) => error),
+    caveat: gap ? `${gap} ${effect}` : undefined,
+  });
+}
 
 /** @type {(status: Status, causes: Cause[], page: number) => Child} */
-function causeList({ group, scan }, causes, page) {
-  const { topic, id } = scan;
+function causeList(status, causes, page) {
+  const { group, scan } = status;
   const list = table(
     "Causes",
     [
-      { title: "Count", class: "number tight", cell: ({ letters }) => count(letters.length) },
+      { title: "Count", class: "number tight", cell: ({ letters }) => atLeast(scan) + count(letters.length) },
       { title: "Reason", class: "tight", cell: ({ reason }) => badge(words(reason), "bad") },
       {
         title: "Error text",
@@ -134,18 +151,19 @@ function causeList({ group, scan }, causes, page) {
       {
         title: "Actions",
         class: "number optional",
-        cell: (cause) => h("div", { class: "row actions small" }, actions(scan, cause)),
+        cell: (cause) => h("div", { class: "row actions small" }, actions(status, cause)),
       },
     ],
     causes.slice((page - 1) * PAGE_SIZE, page * PAGE_SIZE),
     ({ key }) => key,
   );
   const paging = pager({ page, size: PAGE_SIZE, total: causes.length }, (page) => withQuery({ page }));
-  return card(plural(group.depth, "dead letter"), [list, paging], settleButtons({ topic, id }));
+  return card(plural(group.depth, "dead letter"), [list, paging], actions(status));
 }
 
-/** @type {(scan: DeadLetterScan, cause: Cause, page: number, back: Child) => Child} */
-function letterList(scan, cause, page, back) {
+/** @type {(status: Status, cause: Cause, page: number, back: Child) => Child} */
+function letterList(status, cause, page, back) {
+  const { scan } = status;
   const { reason, error, letters } = cause;
   const hasVariants = letters.some((letter) => firstLine(letter.error) !== error);
   const list = table(
@@ -181,5 +199,6 @@ function letterList(scan, cause, page, back) {
     ({ message }) => String([message.partition, message.sequence]),
   );
   const paging = pager({ page, size: PAGE_SIZE, total: letters.length }, (page) => withQuery({ reason, error, page }));
-  return card(plural(letters.length, "dead letter"), [causeLine(cause), list, paging], [back, actions(scan, cause)]);
+  const title = atLeast(scan) + plural(letters.length, "dead letter");
+  return card(title, [causeLine(cause), list, paging], [back, actions(status, cause)]);
 }
