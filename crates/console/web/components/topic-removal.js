@@ -12,12 +12,12 @@ import { button, field, warningLines } from "./widgets.js";
 /** @import { Child } from "../lib/dom.js" */
 /** @import { Committed_Dropped, GroupView, TopicView } from "#api" */
 
-/** @type {(topic: TopicView, groups: GroupView[]) => Child} */
-export function removalButtons(topic, groups) {
+/** @type {(topic: TopicView, groups: GroupView[], deadLetters: number) => Child} */
+export function removalButtons(topic, groups, deadLetters) {
   const attributes = { class: "danger", ...needsOwner(topic.name) };
   return [
     groups.length > 0 && button("Purge…", purgeDialog.bind(null, topic, groups), attributes),
-    button("Delete…", deleteDialog.bind(null, topic, groups), attributes),
+    button("Delete…", deleteDialog.bind(null, topic, groups, deadLetters), attributes),
   ];
 }
 
@@ -45,12 +45,16 @@ function purgeDialog({ name: topic, id }, groups) {
   });
 }
 
-/** @type {(topic: TopicView, groups: GroupView[]) => void} */
-function deleteDialog({ name: topic, id, unread }, groups) {
+/** @type {(topic: TopicView, groups: GroupView[], deadLetters: number) => void} */
+function deleteDialog({ name: topic, id, unread }, groups, deadLetters) {
   const backlog = unread === undefined ? unsettled(groups) : plural(unread, "unread message");
   const effect = [
     h("p", {}, "This deletes the topic with its messages, groups, dead letters, schedules and bindings."),
-    h("p", { class: "notice warn" }, `It has ${backlog}. This cannot be undone.`),
+    h(
+      "p",
+      { class: "notice warn" },
+      `It has ${backlog} and ${plural(deadLetters, "dead letter")}. This cannot be undone.`,
+    ),
   ];
 
   dangerDialog(`Delete ${nameText(topic)}`, effect, "Delete the topic", async () => {

@@ -8,7 +8,7 @@ import { removalButtons } from "../components/topic-removal.js";
 import { holdNotices, loadHolds } from "../components/waiting.js";
 import { card, empty, facts, figure, muted, pager, table, userText } from "../components/widgets.js";
 import { groupButtons } from "../jobs/limits.js";
-import { topicPath } from "../lib/api.js";
+import { deadLetterGroupPath, topicPath, unlessMissing } from "../lib/api.js";
 import { h } from "../lib/dom.js";
 import { count, duration, size } from "../lib/format.js";
 import { live } from "../lib/live.js";
@@ -35,11 +35,13 @@ export function topicPage({ signal, topic, query }) {
       const { groups } = await reader.get(topicPath(topic, "groups"));
       /** @type {{ children: ChildView[] }} */
       const { children } = about.children ? await reader.get(topicPath(topic, "children")) : { children: [] };
-      return { about, groups, children, holds: await loadHolds(reader, topic) };
+      /** @type {GroupView | undefined} */
+      const dead = isDeadLetterTopic(topic) ? undefined : await unlessMissing(reader.get(deadLetterGroupPath(topic)));
+      return { about, groups, children, deadLetters: dead?.depth ?? 0, holds: await loadHolds(reader, topic) };
     },
-    ({ about, groups, children, holds }) => [
+    ({ about, groups, children, deadLetters, holds }) => [
       holdNotices(topic, holds),
-      card("Topic", description(about), !isDeadLetterTopic(topic) && removalButtons(about, groups)),
+      card("Topic", description(about), !isDeadLetterTopic(topic) && removalButtons(about, groups, deadLetters)),
       groups.length === 0 &&
         h("div", { class: "card" }, empty("No group reads this topic", "The first consumer creates its group.")),
       groups

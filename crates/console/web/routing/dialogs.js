@@ -1,13 +1,14 @@
 // The buttons and dialogs that change exchanges and bindings.
 
 import { changeDialog, dangerDialog, NAME_HINT, nameInput, select } from "../components/form.js";
-import { button, field, userText } from "../components/widgets.js";
+import { button, field } from "../components/widgets.js";
 import { parseHeaders } from "../jobs/publish.js";
 import { exchangePath, request } from "../lib/api.js";
 import { h } from "../lib/dom.js";
 import { nameText, parseName, storedName } from "../lib/names.js";
 import { identity, needs } from "../lib/session.js";
 import { exchangeUrl } from "../lib/urls.js";
+import { condition } from "./bindings.js";
 import { routeDialog } from "./publish.js";
 
 /** @import { Child } from "../lib/dom.js" */
@@ -97,15 +98,16 @@ function bindDialog({ name, type }) {
 }
 
 /** @type {(source: ExchangeView, binding: Binding) => void} */
-function unbindDialog({ name, auto_delete }, binding) {
+function unbindDialog({ name, type, auto_delete }, binding) {
   const effect = h(
     "p",
     {},
-    ["The binding ", binding.key && [userText(binding.key), " "], `passes no more messages from ${nameText(name)}.`],
+    `This binding passes no more messages from ${nameText(name)}.`,
     auto_delete && " If it is the last one, the exchange is deleted too.",
   );
+  const matches = h("div", {}, "It matches ", condition(binding, type));
 
-  changeDialog(`Unbind ${nameText(binding.topic ?? binding.exchange ?? "")}`, effect, "Unbind", async () => {
+  changeDialog(`Unbind ${nameText(binding.topic ?? binding.exchange ?? "")}`, [effect, matches], "Unbind", async () => {
     await request("POST", exchangePath(name, "unbind"), { body: binding });
     return undefined;
   });
