@@ -24,6 +24,9 @@ const OPTIONAL = /^(max_ready|dead_letter_.*)$/;
 /** Stands for an empty text, because an empty field means "unset". */
 const EMPTY = '""';
 
+export const DECLARED =
+  "If the task's code declares a value, your change lasts until a deploy changes that value in the code.";
+
 /** @type {Record<string, string>} */
 const SOURCES = {
   group: "set on the group",
@@ -64,10 +67,11 @@ export async function loadSchemas(reader) {
  * @param {Configured} options.initial
  * @param {Schema} options.schema
  * @param {string | false} options.forbidden
+ * @param {boolean} options.isTask Whether a worker's code may declare these settings.
  * @param {HTMLElement} [options.actions] Shown beside the button that saves.
  * @returns {HTMLElement}
  */
-export function settingsForm({ signal, path, level, initial, schema, forbidden, actions }) {
+export function settingsForm({ signal, path, level, initial, schema, forbidden, isTask, actions }) {
   const rows = Object.entries(schema)
     .filter(([key]) => key in initial.settings || (OPTIONAL.test(key) && "overflow" in initial.settings))
     .sort(([one], [other]) => Number(FIRST.test(other)) - Number(FIRST.test(one)))
@@ -114,7 +118,8 @@ export function settingsForm({ signal, path, level, initial, schema, forbidden, 
     }
   };
   const fields = h("div", { class: "settings" }, ...rows.map(({ element }) => element));
-  return form([fields, poll], forbidden ? muted(forbidden) : [actions, submitButton("Save changes")], save);
+  const note = isTask && h("p", { class: "notice info" }, DECLARED);
+  return form([note, fields, poll], forbidden ? muted(forbidden) : [actions, submitButton("Save changes")], save);
 }
 
 /** The edited setting that a refusal names first. It only decides where the text appears. @type {(rows: Row[], error: unknown) => Row | undefined} */

@@ -3,7 +3,7 @@
 import { actionButton, changeDialog, closeButton, openDialog } from "../components/form.js";
 import { loadSchemas, settingsForm } from "../components/settings-form.js";
 import { button } from "../components/widgets.js";
-import { request, topicPath } from "../lib/api.js";
+import { describeTopic, request, topicPath } from "../lib/api.js";
 import { h } from "../lib/dom.js";
 import { live } from "../lib/live.js";
 import { needsOwner } from "../lib/session.js";
@@ -54,8 +54,12 @@ function limitsDialog(topic, group, keys) {
 
   const content = live(
     signal,
-    async (reader) => ({ initial: /** @type {GroupView} */ (await reader.get(path)), all: await loadSchemas(reader) }),
-    ({ initial, all }) => {
+    async (reader) => ({
+      initial: /** @type {GroupView} */ (await reader.get(path)),
+      all: await loadSchemas(reader),
+      about: await describeTopic(topic, reader),
+    }),
+    ({ initial, all, about }) => {
       const schema = Object.fromEntries(Object.entries(all.group).filter(([key]) => keys.includes(key)));
       return settingsForm({
         signal,
@@ -64,6 +68,7 @@ function limitsDialog(topic, group, keys) {
         initial,
         schema,
         forbidden: false,
+        isTask: about.isTask && group === "default",
         actions: closeButton("Close"),
       });
     },

@@ -1,6 +1,7 @@
 // The buttons and dialogs that create, change, pause, run and delete a schedule.
 
 import { actionButton, changeDialog, durationField, NAME_HINT, nameIn, nameInput, select } from "../components/form.js";
+import { DECLARED } from "../components/settings-form.js";
 import { button, field } from "../components/widgets.js";
 import { request, send, topicPath, unlessMissing } from "../lib/api.js";
 import { h } from "../lib/dom.js";
@@ -11,6 +12,12 @@ import { messageFields, newIdempotencyKey, storedNotice } from "./publish.js";
 /** @import { Child } from "../lib/dom.js" */
 /** @import { ScheduleView } from "#api" */
 /** @import { Outgoing } from "../lib/api.js" */
+
+const RECREATED =
+  "If the task's code has a cron option, the code owns this schedule. It cannot be deleted while a worker runs, and the next worker that starts creates it again, active. Pause it instead, or remove the option.";
+
+/** A task's code declares the schedule named `task`. @type {(name: string, text: string) => Child} */
+const declaredNote = (name, text) => name === "task" && h("p", { class: "notice info" }, text);
 
 /** @type {(topic: string) => HTMLElement} */
 export const newScheduleButton = (topic) =>
@@ -78,7 +85,7 @@ async function editDialog(topic, name) {
   // A second click may have opened it already.
   if (document.querySelector("dialog[open]")) return;
 
-  changeDialog(`Change schedule ${name}`, fields, "Save", async () => {
+  changeDialog(`Change schedule ${name}`, [declaredNote(name, DECLARED), fields], "Save", async () => {
     await request("PUT", path, { body: apply(await read()) });
     return undefined;
   });
@@ -140,7 +147,7 @@ function editor(topic, shown) {
 /** @type {(topic: string, name: string) => void} */
 function deleteDialog(topic, name) {
   const effect = h("p", {}, `It publishes no more messages to ${nameText(topic)}. Those that it has published stay.`);
-  changeDialog(`Delete schedule ${name}`, effect, "Delete", async () => {
+  changeDialog(`Delete schedule ${name}`, [effect, declaredNote(name, RECREATED)], "Delete", async () => {
     await request("DELETE", topicPath(topic, "schedules", name));
     return undefined;
   });

@@ -10,7 +10,7 @@ import { memberLabel, workerLabel } from "../components/workers.js";
 import { groupButtons } from "../jobs/limits.js";
 import { startWorkerButton } from "../jobs/start-worker.js";
 import { countJobs, jobsUrl, jobTabs } from "../jobs/tabs.js";
-import { loadTopic, topicPath } from "../lib/api.js";
+import { describeTopic, loadTopic, topicPath } from "../lib/api.js";
 import { h } from "../lib/dom.js";
 import { count, duration, plural, position, size } from "../lib/format.js";
 import { live } from "../lib/live.js";
@@ -58,8 +58,13 @@ export function groupPage({ signal, topic, group, query }) {
   const settings = live(
     signal,
     async (reader) => {
-      const { group, inherited } = await loadSchemas(reader);
-      return { initial: (await load(reader)).group, schema: isDeadLetterTopic(topic) ? inherited : group };
+      const schemas = await loadSchemas(reader);
+      const { isTask } = await describeTopic(topic, reader);
+      return {
+        initial: /** @type {GroupView} */ (await reader.get(path)),
+        schema: isDeadLetterTopic(topic) ? schemas.inherited : schemas.group,
+        isTask: isTask && group === "default",
+      };
     },
     (found) =>
       card("Settings", settingsForm({ signal, path, level: "group", forbidden: whyUnmanaged(topic), ...found })),

@@ -3,7 +3,7 @@
 import { loadSchemas, settingsForm } from "../components/settings-form.js";
 import { topicFrame } from "../components/topic-frame.js";
 import { card, muted } from "../components/widgets.js";
-import { topicPath } from "../lib/api.js";
+import { describeTopic, topicPath } from "../lib/api.js";
 import { live } from "../lib/live.js";
 import { identity } from "../lib/session.js";
 
@@ -19,15 +19,19 @@ export function settingsPage({ signal, topic }) {
     async (reader) => ({
       about: /** @type {TopicView} */ (await reader.get(path)),
       schemas: await loadSchemas(reader),
+      isTask: (await describeTopic(topic, reader)).isTask,
     }),
-    ({ about, schemas }) => {
+    ({ about, schemas, isTask }) => {
       const forbidden =
         !identity.admin && about.owner !== identity.name && "Only the topic's owner or an admin can change it.";
+      /** @type {(schema: typeof schemas.topic) => Child} */
+      const form = (schema) =>
+        settingsForm({ signal, path, level: "topic", initial: about, schema, forbidden, isTask });
       return [
-        card("Topic", settingsForm({ signal, path, level: "topic", initial: about, schema: schemas.topic, forbidden })),
+        card("Topic", form(schemas.topic)),
         card(
           "Defaults for its groups",
-          settingsForm({ signal, path, level: "topic", initial: about, schema: schemas.inherited, forbidden }),
+          form(schemas.inherited),
           muted("A group follows these unless it sets its own."),
         ),
       ];
