@@ -137,7 +137,7 @@ def test_a_selection_holds_the_list_and_reports_what_has_changed(page, node):
     expect(listed(page)).to_have_text(["0:1", "0:2"])
 
     press(page, "Cancel…", "Cancel 2 jobs")
-    expect(page.get_by_role("dialog")).to_contain_text(re.compile("0:1.*already running.*1 job canceled, of 2"))
+    expect(page.get_by_role("dialog")).to_contain_text(re.compile("0:1 started in the meantime.*1 job canceled, of 2"))
     expect(listed(page)).to_have_count(5)
 
 

@@ -216,11 +216,11 @@ def test_outdated_dialog_cancels_nothing(page, node):
 
     consume(node, "orders", lease_ms=600_000)
     press(page, "Cancel the job")
-    expect(page.locator("dialog .notice.bad")).to_contain_text("already running")
+    expect(page.get_by_role("dialog")).to_contain_text("started in the meantime")
 
     node.http("DELETE", TOPIC)
     create(node, "orders")
     publish(node, "orders", [DELAYED])
-    press(page, "Cancel the job")
+    press(page, "Cancel the running job")
     expect(page.get_by_role("dialog")).to_contain_text("deleted and created again")
     assert status(node)["state"] == "scheduled"

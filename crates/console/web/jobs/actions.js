@@ -5,7 +5,7 @@ import { checkTopic } from "../components/settle.js";
 import { button, warningLines } from "../components/widgets.js";
 import { ApiError, jobIdPath, request, topicPath } from "../lib/api.js";
 import { h } from "../lib/dom.js";
-import { count, position } from "../lib/format.js";
+import { count, plural, position } from "../lib/format.js";
 import { pathText } from "../lib/names.js";
 import { may, needs, whyUnmanaged } from "../lib/session.js";
 import { publisher } from "./publish.js";
@@ -61,21 +61,48 @@ export function rescheduleButton(job) {
 /** @type {(job: Target, options?: { label?: string, isRunning?: boolean, hasChildren?: boolean }) => HTMLElement} */
 export function cancelButton(job, { label = "Cancel…", isRunning = false, hasChildren = false } = {}) {
   const open = () => {
-    const effect = isRunning
-      ? "Its worker is told to stop it, and it will not be retried. What it has done so far stays."
-      : `${job.isTask ? "This job will not run" : `Group ${job.group} will not run this job`}.`;
-    const children = h("input", { type: "checkbox", checked: hasChildren });
-    const fields = [
-      h("p", {}, `${effect} This cannot be undone.`),
-      hasChildren &&
-        h("label", { class: "choice" }, children, "Also cancel its children and theirs, even running ones"),
-      otherGroups(job),
-    ];
-    dangerDialog(`Cancel ${name(job)}`, fields, "Cancel the job", () =>
-      children.checked ? cancelFamily(job) : cancel(job, { running: isRunning, children: false }),
-    );
+    cancelDialog(job, { running: isRunning, hasChildren });
   };
   return button(label, open, { class: "danger", ...changeGrant(job) });
+}
+
+/** A cancel includes the children unless it is told not to. @type {(stopsRunning: boolean) => string} */
+export const childrenEffect = (stopsRunning) =>
+  `Any child jobs are canceled too, ${stopsRunning ? "even running ones" : "but a running one finishes its run"}.`;
+
+/** @type {(left: number) => string} */
+export const childrenLeft = (left) => `${plural(left, "descendant")} may still run.`;
+
+/**
+ * If the job starts before the user confirms, a second dialog asks again, with the same choice for its children.
+ * @type {(job: Target, state: { running: boolean, hasChildren: boolean, isSecond?: boolean }) => void}
+ */
+function cancelDialog(job, { running, hasChildren, isSecond = false }) {
+  const effect = running
+    ? "Its worker is told to stop it, and it will not be retried. What it has done so far stays."
+    : `${job.isTask ? "This job will not run" : `Group ${job.group} will not run this job`}.`;
+  const children = h("input", { type: "checkbox", checked: hasChildren && !isSecond });
+  const fields = [
+    isSecond &&
+      h("p", { class: "notice warn", role: "alert" }, "This job has started in the meantime, so it is not canceled."),
+    h("p", {}, effect, !hasChildren && ` ${childrenEffect(running)}`, " This cannot be undone."),
+    hasChildren && h("label", { class: "choice" }, children, "Also cancel its children and theirs, even running ones"),
+    otherGroups(job),
+  ];
+
+  const submit = async () => {
+    if (children.checked) return cancelFamily(job);
+    try {
+      const left = await cancel(job, { running, children: !hasChildren });
+      return left > 0 && `The job is canceled. ${childrenLeft(left)}`;
+    } catch (error) {
+      if (running || !(error instanceof ApiError && error.stateName === "running") || !dialog.open) throw error;
+      dialog.close();
+      cancelDialog(job, { running: true, hasChildren, isSecond: true });
+      return undefined;
+    }
+  };
+  const dialog = dangerDialog(`Cancel ${name(job)}`, fields, `Cancel the ${isSecond ? "running " : ""}job`, submit);
 }
 
 /** For a job that was canceled without its children. @type {(job: Target) => HTMLElement} */
@@ -114,7 +141,7 @@ export function promoteButton(job, priority) {
       h(
         "p",
         {},
-        `This cancels the job in group ${job.group}, and then publishes a copy with priority ${priority}, behind the others of that priority.`,
+        `This cancels the job in group ${job.group}, and then publishes a copy with priority ${priority}, behind the others of that priority. ${childrenEffect(false)}`,
       ),
       h("p", {}, COPY_EFFECT),
     ];
@@ -158,12 +185,13 @@ async function cancelFamily(job) {
   );
 }
 
-/** @type {(job: Target, options?: { running: boolean, children: boolean }) => Promise<undefined>} */
+/** Returns the number of descendants that may still run. @type {(job: Target, options?: { running: boolean, children: boolean }) => Promise<number>} */
 async function cancel(job, options) {
   try {
-    await change(job, "cancel", options);
+    return (await change(job, "cancel", options)).children?.left ?? 0;
   } catch (error) {
     if (!(error instanceof ApiError && error.stateName === "canceled")) throw error;
+    return 0;
   }
 }
 

@@ -3,10 +3,10 @@
 import { changeDialog, dangerDialog } from "../components/form.js";
 import { button, userText } from "../components/widgets.js";
 import { request } from "../lib/api.js";
-import { h } from "../lib/dom.js";
+import { h, update } from "../lib/dom.js";
 import { count, plural, readable } from "../lib/format.js";
 import { needs } from "../lib/session.js";
-import { changeGrant } from "./actions.js";
+import { changeGrant, childrenEffect, childrenLeft } from "./actions.js";
 import { rowName } from "./listing.js";
 
 /** @import { JobChanges, JobPage } from "#api" */
@@ -63,7 +63,8 @@ export function bulkButton(action, selection) {
 }
 
 /** @type {(action: BulkAction, selection: Selection) => void} */
-function bulkDialog(action, { group, rows, onDone }) {
+function bulkDialog(action, selection) {
+  const { group, rows, onDone } = selection;
   const { route, verb, past, effect, options } = action;
   const title = `${verb} ${plural(rows.length, "job")}`;
   const refusals = h("div", { class: "contents", role: "status" });
@@ -80,15 +81,46 @@ function bulkDialog(action, { group, rows, onDone }) {
     const failed = results.filter(
       ({ status, job }) => status !== 200 && !(action === CANCEL && job?.state_name === "canceled"),
     );
-    const notes = [...failed, ...results.filter(({ warnings }) => warnings?.length)];
-    if (notes.length > 0) refusals.replaceChildren(noteList(notes, rows));
+    const started = action === CANCEL && !stopsRunning ? failed.filter(({ job }) => job?.state_name === "running") : [];
+    const notes = [
+      ...failed.filter((result) => !started.includes(result)),
+      ...results.filter(({ warnings }) => warnings?.length),
+    ];
+    const left = results.reduce((sum, { job }) => sum + (job?.children?.left ?? 0), 0);
+    update(
+      refusals,
+      notes.length > 0 && noteList(notes, rows),
+      started.length > 0 && startedNotice(selection, started, dialog),
+      left > 0 && h("p", { class: "notice warn" }, childrenLeft(left)),
+    );
     return `${plural(rows.length - failed.length, "job")} ${past}${failed.length > 0 ? `, of ${rows.length}` : ""}.`;
   };
   const scope = [
     stopsRunning && " The workers of running jobs are told to stop them.",
+    action === CANCEL && ` ${childrenEffect(stopsRunning)}`,
     group !== undefined && !rows.some(({ isTask }) => isTask) && ` Only group ${group} is affected.`,
   ];
-  (action === CANCEL ? dangerDialog : changeDialog)(title, [h("p", {}, effect, scope), refusals], title, submit);
+  const open = action === CANCEL ? dangerDialog : changeDialog;
+  const dialog = open(title, [h("p", {}, effect, scope), refusals], title, submit);
+}
+
+/** Offers to cancel the jobs that have started since they were selected. @type {(selection: Selection, started: JobChanges["results"], dialog: HTMLDialogElement) => Child} */
+function startedNotice(selection, started, dialog) {
+  const rows = selection.rows.flatMap((row) =>
+    row.status && started.some(({ id }) => id === row.id)
+      ? { ...row, status: { ...row.status, state_name: /** @type {const} */ ("running") } }
+      : [],
+  );
+  const askAgain = () => {
+    dialog.close();
+    bulkDialog(CANCEL, { ...selection, rows });
+  };
+  return h(
+    "p",
+    { class: "notice warn" },
+    h("span", {}, h("b", {}, rows.map(rowName).join(", ")), " started in the meantime."),
+    button(`Cancel ${plural(rows.length, "running job")}…`, askAgain, { class: "danger" }),
+  );
 }
 
 /** Acts on all jobs of a state, of one task or of all. @type {(action: BulkAction, jobs: AllJobs) => Child} */
