@@ -31,11 +31,11 @@ def test_schedule_lifecycle(page, node):
     page.get_by_label("Payload").fill("tick")
     page.get_by_role("button", name="Save").click()
     expect(fact(page, "Repeats")).to_have_text("every 1 s")
-    expect(fact(page, "Last").get_by_role("link")).to_be_visible()
+    expect(fact(page, "Last scheduled run").get_by_role("link")).to_be_visible()
     press(page, "Pause")
     expect(fact(page, "State")).to_have_text("paused")
     expect(page.locator(".job-id code")).to_have_text(node.http("GET", PATH).json()["last_id"])
-    fact(page, "Last").get_by_role("link").click()
+    fact(page, "Last scheduled run").get_by_role("link").click()
     expect(page.locator("pre")).to_have_text("tick")
 
     page.go_back()

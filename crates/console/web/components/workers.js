@@ -18,11 +18,12 @@ const connectionsLink = (search, label) =>
 export const protocolBadge = (protocol) => badge(protocol.toUpperCase());
 
 /**
- * The holder of a lease, as far as it is known. A consumer on the wire protocol has only a member id.
+ * The holder of a lease, as far as it is known. A consumer on the wire protocol has only a member id. That
+ * of a task's worker, which is all that a restarted broker knows, leads nowhere.
  * @type {(worker: WorkerName | null | undefined, member: string | null | undefined, isTask?: boolean) => Child}
  */
 export function leaseHolder(worker, member, isTask) {
-  if (!worker) return member && memberLabel(member);
+  if (!worker) return !isTask && member && memberLabel(member);
 
   // A task worker calls itself `PRODUCT HOST:PID`.
   const [, instance, host] = (isTask && worker.protocol === "http" && /^\S+ ((.+):\d+)$/.exec(worker.client)) || [];

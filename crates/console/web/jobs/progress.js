@@ -4,7 +4,7 @@ import { bar } from "../components/balance.js";
 import { valueView } from "../components/values.js";
 import { muted } from "../components/widgets.js";
 import { h } from "../lib/dom.js";
-import { count } from "../lib/format.js";
+import { count, percent } from "../lib/format.js";
 import { fieldsOf } from "./saved.js";
 
 /** @import { Child } from "../lib/dom.js" */
@@ -21,7 +21,8 @@ export function progressView({ progress: json }) {
   const share = isCounted ? done / total : value;
   const hasBar = typeof share === "number" && share >= 0 && share <= 1;
 
-  const text = hasBar && (isCounted ? `${count(done)} of ${count(total)}` : `${count(100 * share)} %`);
+  const text =
+    hasBar && (isCounted ? `${count(share < 1 ? Math.floor(done) : done)} of ${count(total)}` : percent(share));
   return h(
     "div",
     { class: "progress", role: "group", "aria-label": "Progress" },

@@ -17,6 +17,7 @@ import { may } from "../lib/session.js";
  * @property {Map<string, string>} values The JSON texts of the steps and of all other names.
  * @property {number} [before] Selects the next older page, if there is one.
  * @property {number} [bytes] The size of all pages.
+ * @property {boolean} [isComplete] Whether it was read, and retention has removed nothing.
  * @property {string} [warning] Why steps may be missing.
  */
 
@@ -92,7 +93,14 @@ function parsePage({ values: text, complete, before, bytes }) {
   const named = [...values].filter(([name]) => !PUBLIC_NAMES.includes(name) && !HIDDEN_NAME.test(name));
   // The history is also incomplete before the first attempt, when nothing can be missing.
   const warning = !complete && values.size > 0 ? "Retention has removed some of this job's steps." : undefined;
-  return { steps: named.map(([name, json]) => parseStep(name, json)), values, before, bytes, warning };
+  return {
+    steps: named.map(([name, json]) => parseStep(name, json)),
+    values,
+    before,
+    bytes,
+    isComplete: complete,
+    warning,
+  };
 }
 
 /** The clients mark their own kinds of value with `$step`. @type {(name: string, json: string) => Step} */

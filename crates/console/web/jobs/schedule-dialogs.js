@@ -41,7 +41,7 @@ function runDialog(topic, name) {
   const effect = h(
     "p",
     {},
-    `This publishes its message to ${nameText(topic)} once. The schedule's times do not change.`,
+    `This publishes its message to ${nameText(topic)} once. The schedule's times and counts do not change.`,
   );
   const idempotencyKey = newIdempotencyKey();
 

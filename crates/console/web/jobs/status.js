@@ -173,7 +173,8 @@ function headline(job) {
   if (name === "running" && running_ms != null) return `Running for ${duration(running_ms)}`;
   if (name === "dead" && attempts > 0) return `Dead after ${plural(attempts, "attempt")}`;
   // A job with steps runs many times, and the start is that of its last run.
-  if (name === "done" && started_at_ms != null && ended_at_ms != null && saved.steps.length === 0)
+  const hasNoSteps = saved.isComplete && saved.before === undefined && saved.steps.length === 0;
+  if (name === "done" && started_at_ms != null && ended_at_ms != null && hasNoSteps)
     return `Done in ${duration(Math.max(ended_at_ms - started_at_ms, 0))}`;
   return capitalized(name);
 }

@@ -13,6 +13,12 @@ export const compact = (value) => rounded.format(Math.round(value * 10) / 10);
 /** @type {(value: number, noun: string) => string} */
 export const plural = (value, noun) => `${count(value)} ${noun}${value === 1 ? "" : "s"}`;
 
+/** A share from 0 to 1. It is 0 % or 100 % only if it is exactly that. @type {(share: number) => string} */
+export function percent(share) {
+  if (share > 0 && share < 0.01) return "< 1 %";
+  return `${share < 1 ? Math.min(Math.round(100 * share), 99) : 100} %`;
+}
+
 /** @type {(bytes: number) => string} */
 export function size(bytes) {
   const units = ["B", "KiB", "MiB", "GiB", "TiB", "PiB", "EiB"];

@@ -69,8 +69,8 @@ function scheduleCard(title, schedule) {
   const figures = facts(
     ["Repeats", cron ? [userText(cron), ` in ${time_zone ?? "UTC"}`] : `every ${duration(interval_ms ?? 0)}`],
     paused ? ["State", badge("paused", "warn")] : ["Next", next_at_ms === null ? muted("never") : dateTime(next_at_ms)],
-    ["Last", lastJob(schedule)],
-    ["Published", figure(schedule.published)],
+    ["Last scheduled run", lastJob(schedule)],
+    ["Scheduled runs", figure(schedule.published)],
     ["Missed", figure(schedule.missed)],
   );
 

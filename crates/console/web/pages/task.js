@@ -10,7 +10,7 @@ import { startWorkerButton } from "../jobs/start-worker.js";
 import { jobTabs } from "../jobs/tabs.js";
 import { loadTopic, queryString, taskPath } from "../lib/api.js";
 import { h, update } from "../lib/dom.js";
-import { count, duration, plural } from "../lib/format.js";
+import { clock, count, duration, plural } from "../lib/format.js";
 import { live } from "../lib/live.js";
 import { may } from "../lib/session.js";
 import { jobUrl, taskJobsUrl, taskUrl, topicUrl } from "../lib/urls.js";
@@ -26,6 +26,7 @@ import { workerTable } from "../tasks/workers.js";
 /** @typedef {[Committed_TaskDetails, WorkersView, Findings, unknown]} Loaded */
 
 const WORKERS_MAX = 5;
+const HOUR_MS = 3_600_000;
 
 /** @type {(route: Route) => Child} */
 export function taskPage({ signal, topic }) {
@@ -85,7 +86,10 @@ function about(task) {
   );
 }
 
-/** @type {(task: TaskView) => HTMLElement} */
+/** When the history starts, if that is within the hour, as after a restart. @type {(task: Committed_TaskDetails) => string | false} */
+const knownSince = ({ history: { from_ms, to_ms } }) => to_ms - from_ms < HOUR_MS && clock(from_ms);
+
+/** @type {(task: Committed_TaskDetails) => HTMLElement} */
 function lastHour(task) {
   const { last_hour: hour } = task;
   /** @type {(mean?: number | null, max?: number | null) => Child} */
@@ -102,13 +106,16 @@ function lastHour(task) {
     ["Mean waiting time", times(hour.wait_mean_ms, hour.wait_max_ms)],
   );
   figures.classList.add("thirds");
-  return card("The last hour", figures);
+  const since = knownSince(task);
+  return card(since ? `Since ${since}` : "The last hour", figures, since && muted("Earlier history is unknown."));
 }
 
-/** @type {(task: TaskView) => HTMLElement} */
-function failures({ name, error, jobs }) {
+/** @type {(task: Committed_TaskDetails) => HTMLElement} */
+function failures(task) {
+  const { name, error, jobs } = task;
+  const since = knownSince(task);
   const none = may("read", name)
-    ? empty("No recent failure")
+    ? empty(since ? `No failure since ${since}` : "No recent failure")
     : empty("Not available", "Reading errors needs the read grant.");
   const text = error && [
     userBlock(error.text),

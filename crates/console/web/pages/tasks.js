@@ -127,7 +127,7 @@ function taskTable({ list, search, sort, page }) {
       table("Tasks", columns, rows, ({ name }) => name),
       pager({ page, size: PAGE_SIZE, total: list.total }, (page) => withQuery({ search, sort, page })),
     ],
-    h("span", { class: "muted optional" }, "Failures and mean times cover the last hour."),
+    h("span", { class: "muted optional" }, "Failures and mean times cover up to the last hour."),
   );
 }
 

@@ -3,7 +3,7 @@
 import { BAR_SPAN_MAX_MS, barChart } from "../components/chart.js";
 import { badge, muted, userText } from "../components/widgets.js";
 import { h } from "../lib/dom.js";
-import { clock, compact, duration } from "../lib/format.js";
+import { clock, compact, duration, percent } from "../lib/format.js";
 
 /** @import { Child } from "../lib/dom.js" */
 /** @import { TaskHistory, TaskView } from "#api" */
@@ -20,11 +20,10 @@ export const taskBadges = (task) => [
   task.paused && [" ", badge("paused", "warn")],
 ];
 
-/** Neither a rare failure nor a rare success is rounded away. @type {(task: TaskView) => Child} */
+/** @type {(task: TaskView) => Child} */
 export function failureShare({ failing, last_hour: { failure_share: share } }) {
   if (!share) return muted(share === 0 ? "0 %" : "–");
-  const percent = share < 0.01 ? "< 1" : String(share < 1 ? Math.min(Math.round(100 * share), 99) : 100);
-  return h("span", { class: failing && "alarm" }, `${percent} %`);
+  return h("span", { class: failing && "alarm" }, percent(share));
 }
 
 /** @type {(ms: number | null | undefined) => Child} */
