@@ -5,10 +5,11 @@ import { indented, longBlock, storedView, unwrapped } from "../components/values
 import { messageLink, waitReasons } from "../components/waiting.js";
 import { card, copyableCard, copyableId, muted, userBlock, userText, wideFacts } from "../components/widgets.js";
 import { leaseHolder } from "../components/workers.js";
-import { ApiError, jobIdPath, loadTopic } from "../lib/api.js";
+import { ApiError, jobIdPath, loadTopic, topicPath } from "../lib/api.js";
 import { h, update } from "../lib/dom.js";
 import { capitalized, count, dateTime, duration, plural, position, words } from "../lib/format.js";
 import { live } from "../lib/live.js";
+import { may } from "../lib/session.js";
 import { isDeadLetterTopic, topicUrl } from "../lib/urls.js";
 import {
   cancelButton,
@@ -30,6 +31,7 @@ import { startWorkerButton } from "./start-worker.js";
 import { stateBadge } from "./states.js";
 import { StepPager, stepsCard } from "./steps.js";
 
+/** @import { DeadLetterPreview } from "../lib/api.js" */
 /** @import { Child } from "../lib/dom.js" */
 /** @import { Reader } from "../lib/live.js" */
 /** @import { JobStatus, TopicView, WaitView } from "#api" */
@@ -40,7 +42,7 @@ import { StepPager, stepsCard } from "./steps.js";
 /** @import { StepList } from "./steps.js" */
 
 /** @typedef {Omit<JobStatus, "result"> & { result?: string }} Job `result` is JSON text. */
-/** @typedef {{ jobId: Job["id"], isTask: boolean, saved: Saved, list: StepList, signals: Signals, family: Children }} Extras */
+/** @typedef {{ jobId: Job["id"], isTask: boolean, saved: Saved, list: StepList, signals: Signals, family: Children, isPurged: boolean }} Extras */
 /** @typedef {Omit<Job, "id"> & Pick<TopicView, "id" | "max_priority"> & Extras} Status `id` is the topic's. */
 
 /** For a job without a reason to wait. @type {Record<string, string>} */
@@ -62,6 +64,8 @@ const TASK_REASONS = {
   not_polling: "Every worker of this task is busy. More workers shorten the wait.",
   paused: "Its task is paused.",
 };
+const PURGED =
+  "This job failed, and can no longer be retried: its dead letter was purged, acked or removed by retention. To run it anyway, send a copy.";
 const SUPERSEDED =
   "A later job with the same key has replaced this one. A copy of it would replace that job, if it still waits.";
 
@@ -85,7 +89,8 @@ export function jobStatus(signal, target) {
     const address = { ...target, jobId: job.id };
     const [saved, signals] = await Promise.all([loadSaved(reader, address), loadSignals(reader, address)]);
     const [family, list] = await Promise.all([loadChildren(reader, saved), pager.load(reader, address, saved)]);
-    return { ...job, id, jobId: job.id, max_priority, isTask: target.isTask, saved, list, signals, family };
+    const isPurged = await lacksDeadLetter(reader, job, path);
+    return { ...job, id, jobId: job.id, max_priority, isTask: target.isTask, saved, list, signals, family, isPurged };
   };
 
   // The output refreshes by itself, between the status and these lists.
@@ -109,6 +114,23 @@ export function jobStatus(signal, target) {
   return [status, jobOutput(signal, target), lists];
 }
 
+/** A job stays dead when its dead letter is settled, but cannot be retried. @type {(reader: Reader, job: Job, path: string) => Promise<boolean>} */
+async function lacksDeadLetter(reader, { topic, group, state_name, dead_letter: place }, path) {
+  if (state_name !== "dead" || !place || !may("read", topic)) return false;
+
+  const query = { partition: place.partition, from: place.sequence, max: 1, max_payload_bytes: 0 };
+  /** @type {{ dead_letters: DeadLetterPreview[] }} */
+  const {
+    dead_letters: [letter],
+  } = await reader.get(topicPath(topic, "dlq"), query);
+  if (letter?.message.sequence === place.sequence && letter.state_name !== "ended") return false;
+
+  // A retry since the status was read has also settled it.
+  /** @type {Job} */
+  const again = await reader.get(path, { group });
+  return again.state_name === "dead" && again.dead_letter?.sequence === place.sequence;
+}
+
 /** A card that appears must not take the place of another, whose values the user may have opened. @type {(key: string, card: Child) => Child} */
 const slot = (key, card) => h("div", { class: "contents", "data-key": key }, card);
 
@@ -124,6 +146,7 @@ function view(job) {
     waiting?.member,
     isSuspended(job),
     mayHaveChildren(job),
+    job.isPurged,
     wait?.signal,
   ]);
   const buttons = h(
@@ -205,6 +228,7 @@ function figures(job) {
 /** @type {(job: Status) => Child} */
 function explanation(job) {
   const { topic, group, isTask, partition, sequence, waiting, cause } = job;
+  if (job.isPurged) return h("p", {}, PURGED);
   if (!waiting) return h("p", {}, cause === "superseded" ? SUPERSEDED : MEANINGS[job.state_name]);
   if (signalWait(job))
     return h("p", {}, "It takes no worker's slot in the meantime, and continues when the signal arrives.");
@@ -242,7 +266,8 @@ function actions(job) {
   if (state === "delayed" || state === "retrying") return [runButton(job), rescheduleButton(job), cancel];
   if (isDeadLetterTopic(topic)) return undefined;
 
-  if (state !== "dead") return [republishButton(job), state === "canceled" && hasChildren && cancelChildrenButton(job)];
+  if (state !== "dead" || job.isPurged)
+    return [republishButton(job), state === "canceled" && hasChildren && cancelChildrenButton(job)];
 
   return [
     retryButton(job),
