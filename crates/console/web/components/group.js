@@ -47,9 +47,13 @@ export function attempts({ settings, total_backoff_ms }) {
   return total_backoff_ms ? `${limit}, with up to ${duration(total_backoff_ms)} of backoff` : limit;
 }
 
+/** @type {(resumesInMs?: number | null) => HTMLElement} */
+export const pausedBadge = (resumesInMs) =>
+  badge(resumesInMs == null ? "paused" : `paused for another ${duration(resumesInMs)}`, "warn");
+
 /** @type {(group: GroupView) => HTMLElement} */
 export function groupState(group) {
-  if (group.paused) return badge("paused", "warn");
+  if (group.paused) return pausedBadge(group.resumes_in_ms);
   return group.consumers > 0 || group.in_flight > 0 ? badge("active", "good") : badge("idle");
 }
 

@@ -233,6 +233,8 @@ function explanation(job) {
   if (signalWait(job))
     return h("p", {}, "It takes no worker's slot in the meantime, and continues when the signal arrives.");
   if (isSuspended(job)) return h("p", {}, "It takes no worker's slot in the meantime, and continues by itself.");
+  if (isTask && waiting.reason === "paused" && waiting.due_in_ms != null)
+    return h("p", {}, `Its task is paused for another ${duration(waiting.due_in_ms)}.`);
   if (isTask && waiting.reason in TASK_REASONS) return h("p", {}, TASK_REASONS[waiting.reason]);
 
   const isOwnWait = waiting.partition === partition && waiting.sequence === sequence;

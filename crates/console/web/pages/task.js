@@ -8,7 +8,7 @@ import { allButton, RETRY, RUN } from "../jobs/bulk.js";
 import { groupButtons } from "../jobs/limits.js";
 import { startWorkerButton } from "../jobs/start-worker.js";
 import { jobTabs } from "../jobs/tabs.js";
-import { loadTopic, queryString, taskPath } from "../lib/api.js";
+import { loadTopic, queryString, taskPath, topicPath } from "../lib/api.js";
 import { h, update } from "../lib/dom.js";
 import { clock, count, duration, plural } from "../lib/format.js";
 import { live } from "../lib/live.js";
@@ -21,7 +21,7 @@ import { workerTable } from "../tasks/workers.js";
 /** @import { Child } from "../lib/dom.js" */
 /** @import { Reader } from "../lib/live.js" */
 /** @import { Route } from "../lib/urls.js" */
-/** @import { Committed_TaskDetails, TaskView, WorkersView } from "#api" */
+/** @import { Committed_TaskDetails, GroupView, TaskView, WorkersView } from "#api" */
 
 /** @typedef {[Committed_TaskDetails, WorkersView, Findings, unknown]} Loaded */
 
@@ -31,7 +31,7 @@ const HOUR_MS = 3_600_000;
 /** @type {(route: Route) => Child} */
 export function taskPage({ signal, topic }) {
   const loadFindings = findingsLoader();
-  /** @type {(reader: Reader) => Promise<Loaded>} */
+  /** @type {(reader: Reader) => Promise<[...Loaded, GroupView | undefined]>} */
   const load = async (reader) => {
     /** @type {Loaded} */
     const responses = await Promise.all([
@@ -40,12 +40,12 @@ export function taskPage({ signal, topic }) {
       loadFindings(reader),
       loadTopic(topic, reader),
     ]);
-    return responses;
+    return [...responses, responses[0].paused ? await reader.get(topicPath(topic, "groups", "default")) : undefined];
   };
 
   const actions = h("div", { class: "row" });
-  /** @type {(loaded: Loaded) => Child} */
-  const view = ([task, workers, findings]) => {
+  /** @type {(loaded: [...Loaded, GroupView | undefined]) => Child} */
+  const view = ([task, workers, findings, , group]) => {
     const settings = h("a", { class: "button", href: topicUrl(topic) }, "Open its topic");
     update(actions, groupButtons(topic, { group: "default", paused: task.paused }, true), settings);
 
@@ -54,7 +54,7 @@ export function taskPage({ signal, topic }) {
       here: taskUrl(topic),
     });
     return [
-      about(task),
+      about(task, group?.resumes_in_ms),
       h("div", { class: "contents" }, own),
       jobTabs(task.jobs, (state) => taskJobsUrl(topic, state)),
       h("div", { class: "columns" }, lastHour(task), failures(task)),
@@ -65,8 +65,8 @@ export function taskPage({ signal, topic }) {
   return [heading(nameLabel(topic), { trail: [["Tasks", "#/tasks"]], actions, topic }), live(signal, load, view)];
 }
 
-/** @type {(task: TaskView) => Child} */
-function about(task) {
+/** @type {(task: TaskView, resumesInMs?: number | null) => Child} */
+function about(task, resumesInMs) {
   const { name, app, schedule, oldest_pending_ms } = task;
   const parts = [
     app != null && ["App ", h("bdi", {}, app)],
@@ -81,7 +81,7 @@ function about(task) {
   return h(
     "p",
     { class: "row about" },
-    taskBadges(task),
+    taskBadges(task, resumesInMs),
     parts.map((part) => part && muted(part)),
   );
 }

@@ -1,6 +1,7 @@
 // The figures of a task that its row and its page share, and the charts of its history.
 
 import { BAR_SPAN_MAX_MS, barChart } from "../components/chart.js";
+import { pausedBadge } from "../components/group.js";
 import { badge, muted, userText } from "../components/widgets.js";
 import { h } from "../lib/dom.js";
 import { clock, compact, duration, percent } from "../lib/format.js";
@@ -13,11 +14,11 @@ import { clock, compact, duration, percent } from "../lib/format.js";
 /** Whether due jobs wait for a worker that does not exist. @type {(task: TaskView) => boolean} */
 export const lacksWorker = ({ workers, jobs }) => workers === 0 && jobs.pending > 0 && jobs.running === 0;
 
-/** @type {(task: TaskView) => Child} */
-export const taskBadges = (task) => [
+/** @type {(task: TaskView, resumesInMs?: number | null) => Child} */
+export const taskBadges = (task, resumesInMs) => [
   task.failing && [" ", badge("failing", "bad")],
   lacksWorker(task) && [" ", badge("no worker", "warn")],
-  task.paused && [" ", badge("paused", "warn")],
+  task.paused && [" ", pausedBadge(resumesInMs)],
 ];
 
 /** @type {(task: TaskView) => Child} */
