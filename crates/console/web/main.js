@@ -20,7 +20,7 @@ import { overviewPage } from "./pages/overview.js";
 import { schedulesPage, topicSchedulesPage } from "./pages/schedules.js";
 import { settingsPage } from "./pages/settings.js";
 import { shardsPage } from "./pages/shards.js";
-import { signIn } from "./pages/sign-in.js";
+import { followGrants, signIn } from "./pages/sign-in.js";
 import { snippetsPage } from "./pages/snippets.js";
 import { taskPage } from "./pages/task.js";
 import { tasksPage } from "./pages/tasks.js";
@@ -107,6 +107,7 @@ await signIn();
 await lookForTasks();
 document.body.replaceChildren(header(main), staleBanner(), main);
 show();
+followGrants(show);
 addEventListener("hashchange", ({ oldURL, newURL }) => {
   const focused = document.activeElement?.id;
   show();

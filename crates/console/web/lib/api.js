@@ -1,7 +1,7 @@
 // Requests to the node that served the page. Paths are relative, so the console also works below a proxy's prefix.
 
 import { memberSources } from "./bytes.js";
-import { authorization, known, owners, signOut } from "./session.js";
+import { authorization, expire, known, owners } from "./session.js";
 
 /** @import { Reader } from "./live.js" */
 /** @import { BatchMessage, DeadLetterInfo, ErrorBody, Message, TopicView } from "#api" */
@@ -87,7 +87,7 @@ export async function send(
   }
   const json = [202, 204].includes(response.status) && !text ? {} : parse(text);
   if (response.ok && json) return { json, text, headers: response.headers };
-  if (response.status === 401 && credentials && !login) signOut();
+  if (response.status === 401 && credentials && !login) expire();
 
   const details = /** @type {Partial<ErrorBody>} */ (json ?? {});
   const { error, outcome } = details;

@@ -4,6 +4,7 @@
 /** @import { Identity } from "#api" */
 
 const KEY = "mortarmq.authorization";
+const REJECTED_KEY = "mortarmq.rejected";
 
 /** @type {Identity} */
 export const identity = { name: null, admin: false, grants: [] };
@@ -23,6 +24,19 @@ export function remember(login) {
 export function signOut() {
   sessionStorage.removeItem(KEY);
   location.reload();
+}
+
+/** Signs out because the node has rejected the credentials. @returns {void} */
+export function expire() {
+  sessionStorage.setItem(REJECTED_KEY, "true");
+  signOut();
+}
+
+/** Whether that is why the page was loaded. It is true only once. @returns {boolean} */
+export function takeExpiry() {
+  const hasExpired = sessionStorage.getItem(REJECTED_KEY) !== null;
+  sessionStorage.removeItem(REJECTED_KEY);
+  return hasExpired;
 }
 
 /**

@@ -1,4 +1,4 @@
-// Asks for a token or a password, if the node requires credentials.
+// Asks for a token or a password, if the node requires credentials, and keeps their grants current.
 
 import { failure, form, submitButton } from "../components/form.js";
 import { brand } from "../components/header.js";
@@ -6,13 +6,17 @@ import { button, field } from "../components/widgets.js";
 import { ApiError, request } from "../lib/api.js";
 import { toBase64 } from "../lib/bytes.js";
 import { h } from "../lib/dom.js";
-import { POLL_MS } from "../lib/live.js";
-import { identity, remember } from "../lib/session.js";
+import { live, POLL_MS } from "../lib/live.js";
+import { authorization, identity, remember, takeExpiry } from "../lib/session.js";
 
 /** @import { Child } from "../lib/dom.js" */
+/** @import { Identity } from "#api" */
+
+const EXPIRED = "You were signed out, because the node no longer accepts your token or password.";
 
 /** Returns once `identity` describes the user. @returns {Promise<void>} */
 export async function signIn() {
+  const reason = takeExpiry() && h("p", { class: "notice warn", role: "alert" }, EXPIRED);
   for (;;) {
     try {
       Object.assign(identity, await request("GET", "v1/whoami"));
@@ -24,12 +28,31 @@ export async function signIn() {
     }
   }
   await new Promise((resolve) => {
-    ask("Token", resolve);
+    ask("Token", resolve, reason);
   });
 }
 
-/** @type {(method: string, done: (value: undefined) => void) => void} */
-function ask(method, done) {
+/**
+ * Updates `identity` when the user's grants change, and then calls `redraw`. That waits while it would discard input.
+ * @type {(redraw: () => void) => void}
+ */
+export function followGrants(redraw) {
+  if (!authorization()) return;
+
+  const grantsOf = (/** @type {Identity} */ { admin, grants }) => JSON.stringify([admin, grants]);
+  let drawn = grantsOf(identity);
+  /** @type {(current: Identity) => undefined} */
+  const follow = (current) => {
+    Object.assign(identity, current);
+    if (grantsOf(current) === drawn || document.querySelector("dialog[open], .settings .badge.warn")) return;
+    drawn = grantsOf(current);
+    redraw();
+  };
+  live(new AbortController().signal, (reader) => reader.get("v1/whoami"), follow);
+}
+
+/** @type {(method: string, done: (value: undefined) => void, reason: Child) => void} */
+function ask(method, done, reason) {
   const name = h("input", { autocomplete: "username", autocapitalize: "none", required: true });
   const secret = h("input", { type: "password", autocomplete: "current-password", required: true });
   const isToken = method === "Token";
@@ -49,9 +72,10 @@ function ask(method, done) {
     return undefined;
   };
   const methods = ["Token", "Password"].map((label) =>
-    button(label, ask.bind(null, label, done), { "aria-pressed": String(label === method) }),
+    button(label, ask.bind(null, label, done, reason), { "aria-pressed": String(label === method) }),
   );
   show("Sign in", [
+    reason,
     h("div", { class: "segments", role: "group", "aria-label": "Sign in with" }, methods),
     form([!isToken && field("User name", name), field(method, secret)], submitButton("Sign in"), submit),
   ]);
