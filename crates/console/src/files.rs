@@ -70,6 +70,7 @@ const FILES: &[(&str, &str)] = files![
     "lib/paging.js",
     "lib/rates.js",
     "lib/session.js",
+    "lib/trail.js",
     "lib/urls.js",
     "main.js",
     "pages/bindings.js",

@@ -3,6 +3,7 @@
 import { indentJson } from "../lib/bytes.js";
 import { h } from "../lib/dom.js";
 import { count, dateTime, duration, firstLine, readable } from "../lib/format.js";
+import { previousPage, turnTo } from "../lib/trail.js";
 import { withQuery } from "../lib/urls.js";
 
 /** @import { Attributes, Child, Children } from "../lib/dom.js" */
@@ -55,6 +56,13 @@ export const button = (label, onclick, attributes = {}) =>
 /** A link that looks like a button, and is disabled without an address. @type {(label: string, href: string | false) => HTMLElement} */
 export const pageLink = (label, href) =>
   h("a", { class: "button", id: `page-${label}`, href, role: "link", "aria-disabled": !href && "true" }, label);
+
+/** The links back and forward in a list that can be read only forward. @type {(back: string, forward: string, next: string | false) => Child} */
+export function turnLinks(back, forward, next) {
+  const link = pageLink(forward, next);
+  if (next) link.onclick = turnTo.bind(null, next);
+  return [pageLink(back, previousPage()), link];
+}
 
 /** Names with their values. @type {(...entries: ([string, Child] | false)[]) => HTMLElement} */
 export const facts = (...entries) =>
@@ -142,7 +150,7 @@ export const tokenPager = (token, next, kept = {}) =>
     "nav",
     { class: "pager", "aria-label": "Pages" },
     pageLink("First", token !== undefined && withQuery(kept)),
-    pageLink("Next", next !== "" && withQuery({ ...kept, page_token: next })),
+    turnLinks("Previous", "Next", next !== "" && withQuery({ ...kept, page_token: next })),
   );
 
 /** A block of code or data. @type {(text: string) => HTMLElement} */

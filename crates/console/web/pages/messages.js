@@ -3,7 +3,18 @@
 import { select } from "../components/form.js";
 import { headerLines, preview, textOrHex, typeOf } from "../components/message.js";
 import { topicFrame } from "../components/topic-frame.js";
-import { button, card, copyableId, empty, field, muted, pageLink, table, userText } from "../components/widgets.js";
+import {
+  button,
+  card,
+  copyableId,
+  empty,
+  field,
+  muted,
+  pageLink,
+  table,
+  turnLinks,
+  userText,
+} from "../components/widgets.js";
 import { stateBadge } from "../jobs/states.js";
 import { ApiError, chooseGroup, topicPath } from "../lib/api.js";
 import { fromBase64, hex } from "../lib/bytes.js";
@@ -243,6 +254,6 @@ function paging(query, { examined, rest }) {
     { class: "pager", "aria-label": "Pages" },
     muted(isSearch(query) && `Searched ${plural(examined, "message")}.`),
     pageLink("Newest", query.has("to") && url()),
-    pageLink("Older", rest && url(rest.join("-"))),
+    turnLinks("Newer", "Older", rest && url(rest.join("-"))),
   );
 }
