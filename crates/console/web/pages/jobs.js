@@ -4,12 +4,12 @@ import { select } from "../components/form.js";
 import { nameLabel } from "../components/names.js";
 import { loadPartial } from "../components/shards.js";
 import { topicFrame } from "../components/topic-frame.js";
-import { empty, field, heading } from "../components/widgets.js";
+import { card, empty, field, heading, userText } from "../components/widgets.js";
 import { allButton, RETRY, RUN } from "../jobs/bulk.js";
 import { jobList } from "../jobs/list.js";
 import { FINAL, STATES } from "../jobs/states.js";
 import { countJobs, jobsUrl, jobTabs } from "../jobs/tabs.js";
-import { chooseGroup, describeTopic, loadTopic, request, taskPath, topicPath } from "../lib/api.js";
+import { ApiError, chooseGroup, describeTopic, loadTopic, request, taskPath, topicPath } from "../lib/api.js";
 import { h, update } from "../lib/dom.js";
 import { count } from "../lib/format.js";
 import { live } from "../lib/live.js";
@@ -35,7 +35,7 @@ export function jobsPage({ signal, query }) {
   const requested = query.get("task") ?? "";
   const task = requested || undefined;
   const top = heading("Jobs", { actions: taskChoice(requested, state), topic: isName(requested) ? task : undefined });
-  if (task && !isName(task)) return [top, h("p", { class: "notice bad", role: "alert" }, "No task has this name.")];
+  if (task && !isName(task)) return [top, noSuchTask(signal, task, state)];
 
   /** @type {(reader: Reader) => Promise<{ jobs: Counts }>} */
   const loadCounts = (reader) => (task ? reader.get(taskPath(task)) : loadPartial(reader, "v1/tasks", { limit: 0 }));
@@ -59,8 +59,16 @@ export function jobsPage({ signal, query }) {
   ];
 
   // The buttons depend on the task's owner. A name that is no task gets one error, not one for each part.
-  /** @type {(reader: Reader) => Promise<unknown>} */
-  const check = async (reader) => task && Promise.all([reader.get(taskPath(task)), loadTopic(task, reader)]);
+  /** @type {(reader: Reader) => Promise<boolean>} */
+  const exists = async (reader) => {
+    try {
+      if (task) await Promise.all([reader.get(taskPath(task)), loadTopic(task, reader)]);
+      return true;
+    } catch (error) {
+      if (error instanceof ApiError && [400, 403, 404].includes(error.status)) return false;
+      throw error;
+    }
+  };
   const view = () => [
     live(signal, loadCounts, countsView),
     h(
@@ -71,7 +79,32 @@ export function jobsPage({ signal, query }) {
         : jobList(signal, { topic: task, state, isTask: true }, query),
     ),
   ];
-  return [top, live(signal, check, view, { once: true })];
+  return [
+    top,
+    live(signal, exists, (found) => (found ? view() : noSuchTask(signal, requested, state)), { once: true }),
+  ];
+}
+
+/** Links to the tasks whose name or app contains the text. @type {(signal: AbortSignal, search: string, state?: JobState) => Child} */
+function noSuchTask(signal, search, state) {
+  /** @type {(list: TasksView) => Child} */
+  const view = ({ tasks }) => {
+    const links = tasks.map(({ name }) => h("li", {}, h("a", { href: taskJobsUrl(name, state) }, nameLabel(name))));
+    return links.length > 0 && card("Matching tasks", h("ul", { class: "chips" }, links));
+  };
+  const text = [
+    "You have no task named ",
+    userText(search),
+    ". This filter takes a task, and does not search arguments.",
+  ];
+  return [
+    h("p", { class: "notice warn", role: "alert" }, h("span", {}, text)),
+    live(
+      signal,
+      (reader) => loadPartial(reader, "v1/tasks", { search: search.slice(0, 200), limit: SUGGESTIONS_MAX }),
+      view,
+    ),
+  ];
 }
 
 /** Jobs that have ended are found by reading one task's history. @type {(signal: AbortSignal, state: JobState) => HTMLElement} */

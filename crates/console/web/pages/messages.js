@@ -179,9 +179,12 @@ async function search(reader, topic, group, query) {
     (message) =>
       (!key || keyOf(message) === key) &&
       (!state || message.state_name === state) &&
-      (!header || headerLines(message).some((line) => contains(line, header))),
+      (!header || headerLines(message).some((line) => contains(unspaced(line), unspaced(header)))),
   );
 }
+
+/** @type {(header: string) => string} */
+const unspaced = (header) => header.replace(/ *: */g, ":");
 
 /** The key as the list shows it. @type {(message: MessagePreview) => string} */
 const keyOf = ({ key, key_encoding }) => (key && key_encoding ? hex(fromBase64(key)) : (key ?? ""));
