@@ -5,6 +5,7 @@ import { decode, fromBase64, hex, hexDump, indentJson } from "../lib/bytes.js";
 import { h, update } from "../lib/dom.js";
 import { count, dateTime, readable, size } from "../lib/format.js";
 import { nameText } from "../lib/names.js";
+import { JOB_ID, jobUrl } from "../lib/urls.js";
 import { nameLabel } from "./names.js";
 import { LINES_MAX, shownPart, storedView } from "./values.js";
 import { badge, button, card, code, copyButton, muted, table, userText, wideFacts } from "./widgets.js";
@@ -18,6 +19,8 @@ import { badge, button, card, code, copyButton, muted, table, userText, wideFact
 export const SHOWN_BYTES = 256 * 1024;
 /** Holds the stored name of the exchange that a message was published to. */
 const EXCHANGE_HEADER = "mortarmq-exchange";
+/** Holds the id of the job that has started a child. */
+const PARENT_HEADER = "mortarmq-parent";
 
 /** A key or header. Bytes that are not UTF-8 are shown in hex. @type {(text: string, encoding?: string | null) => Child} */
 export const textOrHex = (text, encoding) =>
@@ -28,7 +31,7 @@ export function preview({ payload, payload_bytes }) {
   const bytes = fromBase64(payload);
   const { text, isValid } = decode(bytes, { isCut: bytes.length < payload_bytes });
   if (payload_bytes === 0) return muted("empty");
-  return isValid ? userText(text) : textOrHex(payload, "base64");
+  return isValid ? userText(bytes.length < payload_bytes ? `${text}…` : text) : textOrHex(payload, "base64");
 }
 
 /** The AMQP property `type`, which usually names the task or event. @type {(message: MessagePreview) => string | undefined} */
@@ -70,8 +73,10 @@ export function messageCards(message, title = "Payload") {
   const { key, key_encoding } = message;
   const amqp = amqpProperties(message);
   const headers = shownHeaders(message, amqp);
+  const parent = headers.find(({ name }) => name === PARENT_HEADER)?.value ?? "";
 
   const details = wideFacts(
+    new RegExp(`^${JOB_ID}$`).test(parent) && ["Parent job", h("a", { href: jobUrl(parent) }, h("code", {}, parent))],
     ["Key", key == null ? muted("none") : textOrHex(key, key_encoding)],
     message.priority != null && ["Priority", String(message.priority)],
     ["Size", size(message.payload_bytes)],

@@ -2,9 +2,12 @@
 
 import { bar } from "../components/balance.js";
 import { card, muted, table } from "../components/widgets.js";
+import { ApiError, topicPath } from "../lib/api.js";
 import { h } from "../lib/dom.js";
 import { count, plural } from "../lib/format.js";
+import { inParallel, PREVIEW_BYTES } from "../lib/message-scan.js";
 import { nameText } from "../lib/names.js";
+import { may } from "../lib/session.js";
 import { taskUrl } from "../lib/urls.js";
 import { bulkButton, RETRY, RUN } from "./bulk.js";
 import { jobColumns } from "./columns.js";
@@ -12,6 +15,8 @@ import { rowOf } from "./listing.js";
 import { startWorkerButton } from "./start-worker.js";
 import { FINAL, hasEnded } from "./states.js";
 
+/** @import { MessagePreview } from "../lib/api.js" */
+/** @import { JobRow } from "./listing.js" */
 /** @import { Child } from "../lib/dom.js" */
 /** @import { Reader } from "../lib/live.js" */
 /** @import { Job } from "./status.js" */
@@ -19,7 +24,8 @@ import { FINAL, hasEnded } from "./states.js";
 
 /**
  * @typedef {object} Children
- * @property {Job[]} jobs Those whose status is known.
+ * @property {Job[]} jobs Those whose status is known, the failed and unfinished ones first.
+ * @property {JobRow[]} rows The first of them, with their arguments.
  * @property {number} total
  * @property {number} unread The number whose status was not read: beyond the limit, gone, or hidden from the user.
  * @property {number} awaited The number that the job waits for now.
@@ -48,6 +54,8 @@ const COLORS = {
 export function childrenLoader() {
   /** @type {Map<string, Job>} */
   let known = new Map();
+  /** @type {JobRow[]} */
+  let rows = [];
   return async (reader, { awaited, children }) => {
     const all = [...new Set([...awaited, ...children])];
     const wanted = [...new Set([...awaited, ...children.slice(-READ_MAX)])].slice(0, READ_MAX);
@@ -59,10 +67,39 @@ export function childrenLoader() {
     // Parsing has rounded the large numbers of a result, so it is left to the child's own page.
     for (const { id, job } of results) if (job) known.set(id, { ...job, result: undefined });
 
-    const jobs = wanted.flatMap((id) => known.get(id) ?? []);
+    const jobs = wanted.flatMap((id) => known.get(id) ?? []).sort((one, other) => rank(one) - rank(other));
+    rows = await withArguments(reader, jobs.slice(0, ROWS_MAX), rows);
     const outstanding = awaited.flatMap((id) => known.get(id) ?? []).filter((job) => !hasEnded(job)).length;
-    return { jobs, total: all.length, unread: all.length - jobs.length, awaited: awaited.length, outstanding };
+    return { jobs, rows, total: all.length, unread: all.length - jobs.length, awaited: awaited.length, outstanding };
   };
+}
+
+/** @type {(job: Job) => number} */
+function rank({ state_name }) {
+  const order = Object.keys(COLORS);
+  return order.includes(state_name) ? order.indexOf(state_name) : order.length;
+}
+
+/** A status has no arguments. Those of the `shown` rows are not read again. @type {(reader: Reader, jobs: Job[], shown: JobRow[]) => Promise<JobRow[]>} */
+async function withArguments(reader, jobs, shown) {
+  const messages = new Map(shown.map(({ id, message }) => [id, message]));
+  const rows = jobs.map((job) => rowOf(job, true));
+  const unread = rows.filter(({ id, topic }) => !messages.get(id) && may("read", topic));
+
+  try {
+    await inParallel(unread, async ({ id, topic, partition, sequence }) => {
+      const query = { partition, from: sequence, max: 1, max_payload_bytes: PREVIEW_BYTES };
+      /** @type {{ messages: MessagePreview[] }} */
+      const {
+        messages: [message],
+      } = await reader.get(topicPath(topic, "peek"), query);
+      if (message?.sequence === sequence) messages.set(id, message);
+    });
+  } catch (error) {
+    // The parent's status and buttons must not depend on them.
+    if (!(error instanceof ApiError)) throw error;
+  }
+  return rows.map((row) => ({ ...row, message: messages.get(row.id) }));
 }
 
 /** @type {(id: string, job?: Job) => [string, Job][]} */
@@ -72,14 +109,10 @@ const finalStatus = (id, job) => (job && FINAL.has(job.state_name) ? [[id, job]]
 export const hasUnfinished = ({ jobs, total }) => total > READ_MAX || !jobs.every(hasEnded);
 
 /** @type {(children: Children) => Child} */
-export function childrenCard({ jobs, total, unread }) {
+export function childrenCard({ jobs, rows, total, unread }) {
   if (total === 0) return undefined;
 
-  const order = Object.keys(COLORS);
-  /** @type {(job: Job) => number} */
-  const rank = (job) => (order.includes(job.state_name) ? order.indexOf(job.state_name) : order.length);
-  const sorted = jobs.toSorted((one, other) => rank(one) - rank(other));
-  const parts = [...Map.groupBy(sorted, (job) => job.state_name)].reverse().map(([state, { length }]) => ({
+  const parts = [...Map.groupBy(jobs, (job) => job.state_name)].reverse().map(([state, { length }]) => ({
     name: Object.entries(COLORS).find(([name]) => name === state)?.[1] ?? "dropped",
     value: length,
     state,
@@ -88,7 +121,6 @@ export function childrenCard({ jobs, total, unread }) {
     h("span", { class: `term ${name}` }, h("b", {}, count(value)), ` ${state} `),
   );
 
-  const rows = sorted.slice(0, ROWS_MAX).map((job) => rowOf(job, true));
   const content = jobs.length > 0 && [
     bar(parts, "The children by state"),
     h("p", { class: "equation" }, legend),

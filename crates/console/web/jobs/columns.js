@@ -55,7 +55,7 @@ const CAUSE = { title: "Cause", class: "tight", cell: ({ status }) => words(stat
 /** @type {Column<JobRow>} */
 const DETAIL = {
   title: "Worker or last error",
-  class: "text optional",
+  class: "text detail",
   cell: (row) => (row.status?.state_name === "running" ? worker(row) : row.status?.state_name !== "done" && error(row)),
 };
 
