@@ -66,6 +66,8 @@ const TASK_REASONS = {
 };
 const PURGED =
   "This job failed, and can no longer be retried: its dead letter was purged, acked or removed by retention. To run it anyway, send a copy.";
+const STOPPING =
+  "This job was canceled, but its worker has yet to stop it. Until then, it counts as running and is in no list.";
 const SUPERSEDED =
   "A later job with the same key has replaced this one. A copy of it would replace that job, if it still waits.";
 
@@ -229,6 +231,8 @@ function figures(job) {
 function explanation(job) {
   const { topic, group, isTask, partition, sequence, waiting, cause } = job;
   if (job.isPurged) return h("p", {}, PURGED);
+  if (job.state_name === "canceled" && job.started_at_ms != null && job.ended_at_ms == null)
+    return h("p", {}, STOPPING);
   if (!waiting) return h("p", {}, cause === "superseded" ? SUPERSEDED : MEANINGS[job.state_name]);
   if (signalWait(job))
     return h("p", {}, "It takes no worker's slot in the meantime, and continues when the signal arrives.");
