@@ -134,7 +134,7 @@ def test_a_producer_sees_only_its_tasks_and_neither_errors_nor_workers(page, tmp
     tokens = [token_entry("admin", admin=[]), token_entry("shop", produce=["mail"])]
     node = Node(tmp_path, listen_sqs="off", tokens=tokens)
     with running(node):
-        jobs = fill_states(node, "mail")
+        fill_states(node, "mail")
         fill_states(node, "secret-task")
         declare(node, "secret-host", ["mail"])
         page.goto(node.console)
@@ -145,7 +145,7 @@ def test_a_producer_sees_only_its_tasks_and_neither_errors_nor_workers(page, tmp
             ("tasks", "1 task", []),
             ("tasks/mail", "Reading errors needs the read grant", ["Pause", "Retry 1 dead", "Run 1 retrying"]),
             ("workers", "No worker to show", []),
-            ("jobs", jobs["dead"], ["Cancel", "Retry", "Run now"]),
+            ("jobs", "0:2", ["Cancel", "Retry", "Run now"]),
         ]:
             page.goto(f"{node.console}#/{path}")
             expect(page.get_by_text(text)).to_be_visible()

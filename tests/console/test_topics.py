@@ -215,7 +215,7 @@ def test_create_sends_only_choices(page, node, preset):
         page.get_by_role("button", name="Create", exact=True).click()
     assert sent.value.post_data_json == {"name": "orders", "preset": preset}
     expect(fact(page, "Preset")).to_have_text(preset)
-    attempts = {"standard": "5, with up to 15 s of backoff", "simple": "no limit"}[preset]
+    attempts = {"standard": "40, with up to 1.2 d of backoff", "simple": "no limit"}[preset]
     expect(fact(page, "Attempts")).to_have_text([attempts] * 2)
 
 
