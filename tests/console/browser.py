@@ -63,9 +63,10 @@ def shop_worker(node: Node, *, has_bug: bool = False) -> Iterator[None]:
             worker.terminate()
 
 
-def declare(node: Node, host: str, tasks: list[str], **fields: Any) -> None:
-    """Sends the first heartbeat of a task worker, which stays listed for 30 s."""
-    body = {"worker": uuid.uuid4().hex, "phase": "start", "tasks": [{"topic": task} for task in tasks]} | fields
+def declare(node: Node, host: str, tasks: list[str], app: str | None = None, **options: Any) -> None:
+    """Sends the first heartbeat of a task worker, which stays listed for 30 s. Each task gets the `options`."""
+    declared = [{"topic": task} | options for task in tasks]
+    body = {"worker": uuid.uuid4().hex, "phase": "start", "tasks": declared} | ({"app": app} if app else {})
     assert not node.http("POST", "/v1/declarations", body, {"X-Narad-Client": f"tests {host}:1"}).json()["errors"]
 
 

@@ -1,9 +1,12 @@
 """Signing in, and grants."""
 
+from contextlib import ExitStack
+
 import pytest
 from playwright.sync_api import expect
 
 from browser import create, finish, publish, reject
+from harness import until
 from harness.nodes import Node, running, token, token_entry
 from test_jobs import block
 
@@ -116,3 +119,22 @@ def test_a_password_signs_in_until_the_user_is_deleted(page, node):
         expect(page.get_by_role("button", name=name)).to_be_disabled()
     node.http("DELETE", "/v1/users/anna")
     expect(page.get_by_role("heading", name="Sign in")).to_be_visible()
+
+
+@pytest.mark.long
+def test_the_console_works_over_tls(browser, tmp_path):
+    certificates = {"tls_cert": "mortarmq-cert.pem", "tls_key": "mortarmq-key.pem"}
+    node = Node(tmp_path, listen_sqs="off", tokens=[token_entry("admin", admin=[])], **certificates)
+    assert node.cli("init").returncode == 0
+    with ExitStack() as stack:
+        node.start()
+        stack.callback(node.kill)
+        until(lambda: f"https://{node.address('admin')}" in (tmp_path / "log").read_text())
+
+        page = stack.enter_context(browser.new_context(ignore_https_errors=True)).new_page()
+        page.goto(f"https://{node.address('admin')}/#/topics")
+        enter(page, "Token", token("admin"))
+        page.get_by_role("button", name="Create a topic").first.click()
+        enter(page, "Name", "orders")
+        page.get_by_role("link", name="Snippets").click()
+        expect(page.locator("pre").first).to_contain_text("https://")
