@@ -33,7 +33,7 @@ fn any_node_lists_and_closes_the_connections_of_all() {
     admin.delete(&route).expect(204);
     assert_eq!(polls[2].read(&mut [0]).unwrap_or(0), 0);
     admin.get(&route).expect_refused(404, "is not open");
-    assert!(cluster.nodes[0].log_since_start().contains("close connection"));
+    wait_for(LONG, || cluster.nodes[0].log_since_start().contains("close connection").then_some(()));
 
     // Its neighbors are still served.
     admin.topic("jobs").fill(2);
