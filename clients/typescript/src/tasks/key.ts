@@ -6,7 +6,11 @@ import { stringify } from "./json.js";
 
 export function deriveKey(task: string, payload: unknown): string {
   const text = canonical([task, payload]);
-  return "sha256:" + createHash("sha256").update(text).digest("hex");
+  return "sha256:" + sha256(text);
+}
+
+export function sha256(data: string | Uint8Array): string {
+  return createHash("sha256").update(data).digest("hex");
 }
 
 /** JSON without spaces, and with sorted names. By default, numbers have the one notation that suits all magnitudes. */

@@ -3,11 +3,10 @@
 import { createHash } from "node:crypto";
 
 import { copyAsJson } from "../json.js";
-import { canonical } from "../key.js";
+import { canonical, sha256 } from "../key.js";
 import { BATCH_MAX, type Child } from "../producer.js";
 import { BATCH_BYTES_MAX } from "../../request.js";
 import { Refusal } from "./refusal.js";
-import { sha256 } from "./saved/names.js";
 
 export function checkCount(name: string, items: readonly unknown[]): void {
   if (items.length <= BATCH_MAX) return;

@@ -8,11 +8,10 @@
 import { types } from "node:util";
 
 import { kindOf } from "../../checks.js";
-import { canonical } from "../key.js";
+import { canonical, sha256 } from "../key.js";
 import { isPlain, valuesOf } from "./captures.js";
 import { Refusal } from "./refusal.js";
 import { withExtra, type Digests, type Form } from "./saved/index.js";
-import { sha256 } from "./saved/names.js";
 
 export class Cursors {
   /** The digest of each cursor that this run has loaded, and has not saved since. */

@@ -5,11 +5,10 @@
  * `$stored` of its own is wrapped. The Python client has the same forms.
  */
 
-import { createHash } from "node:crypto";
-
 import { isError, isIntegerIn, parseExactly } from "../../checks.js";
 import { InvalidRequestError, UnavailableError } from "../../errors.js";
 import { stringify, VALUE_MAX } from "../json.js";
+import { sha256 } from "../key.js";
 import { Refusal } from "../steps/refusal.js";
 
 /** Holds the values that are too large or too personal for the broker. A worker repeats a call that fails. */
@@ -206,10 +205,6 @@ function checkOptions({ store, inlineBytes }: StoreOptions): void {
   if (!isIntegerIn(inlineBytes, 0, VALUE_MAX)) {
     throw new RangeError(`inlineBytes must be an integer from 0 to ${VALUE_MAX}`);
   }
-}
-
-function sha256(data: string | Uint8Array): string {
-  return createHash("sha256").update(data).digest("hex");
 }
 
 /** Begins the message of each error that says why a value cannot be read. */

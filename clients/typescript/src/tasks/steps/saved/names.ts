@@ -1,8 +1,8 @@
 /** The names under which steps are saved. Those in a round of the loop `LOOP` begin with `$LOOP/`. */
 
 import { AsyncLocalStorage } from "node:async_hooks";
-import { createHash } from "node:crypto";
 
+import { sha256 } from "../../key.js";
 import { Refusal } from "../refusal.js";
 
 /** The task's function, or one round of a loop. */
@@ -95,10 +95,6 @@ export function hiddenName(name: string, suffix: string | number): string {
 /** Whether a resume looks for this name when it reaches a step. */
 export function isStepName(name: string): boolean {
   return ![PROGRESS, WAITING_FOR, NEXT_STEP].includes(name) && !/\$[\da-f]{32}\.(\d+|order)$/.test(name);
-}
-
-export function sha256(text: string): string {
-  return createHash("sha256").update(text).digest("hex");
 }
 
 const rounds = new AsyncLocalStorage<Scope>();
