@@ -3,8 +3,10 @@
 import asyncio
 import contextvars
 import json
+import queue
 import threading
 import time
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, suppress
 from datetime import date
 
@@ -163,19 +165,95 @@ def test_a_direct_call_checks_its_output(value, text):
 
 
 def test_output_after_its_step_or_job_is_dropped(app):
-    contexts = []
+    emits = []
 
     @app.task
     def job() -> None:
-        step.run("first", lambda: contexts.append(contextvars.copy_context()))
-        contexts[0].run(say, "late")
-        step.run("second", say, "own")
-        contexts.append(contextvars.copy_context())
+        step.run("first", emits.append, step.emit)
+        step.run("second", lambda: emits[0]("late") or say("own"))
+        emits.append(step.emit)
 
     handle = job.enqueue()
     app.drain()
-    contexts[1].run(say, "later")
+    emits[1]("later")
     assert stream(handle) == [("second", "own")]
+
+
+@pytest.mark.parametrize("way", ["thread", "to_thread", "task"])
+def test_code_that_one_job_runs_for_another_cannot_emit_by_its_context(app, serve, way):
+    callbacks, refusals, shared = queue.Queue(), [], []
+
+    def pump():
+        for callback in [callbacks.get(timeout=20), callbacks.get(timeout=20)]:
+            try:
+                refusals.append(callback())
+            except Reject as refusal:
+                refusals.append(str(refusal))
+
+    async def apump():
+        await asyncio.to_thread(until, lambda: callbacks.qsize() == 2)
+        pump()
+
+    async def reply(user):
+        callbacks.put(lambda: step.emit(user))
+        if way == "task":
+            shared.append(shared[0] if shared else asyncio.create_task(apump()))
+            await shared[0]
+        elif user == "alice" and way == "to_thread":
+            await asyncio.to_thread(pump)
+        elif user == "alice":
+            threading.Thread(target=pump, context=contextvars.copy_context()).start()
+        await asyncio.to_thread(until, lambda: len(refusals) == 2)
+
+    @app.task
+    async def chat(user: str) -> None:
+        await step.arun("reply", reply, user)
+
+    jobs = [chat.enqueue("alice"), chat.enqueue("bob")]
+    serve()
+    assert [stream(it) for it in jobs] == [[], []]
+    assert ["pass that on" in it for it in refusals] == [True, True]
+
+
+@pytest.mark.parametrize("has_context", [False, True])
+def test_a_pool_needs_the_emit_of_its_step(app, has_context):
+    def work(is_bound):
+        with ThreadPoolExecutor() as pool:
+            call = [step.emit if is_bound else say, "word"]
+            (pool.submit(contextvars.copy_context().run, *call) if has_context else pool.submit(*call)).result()
+
+    task = app.task(lambda is_bound: step.run("a", work, is_bound), name="job")
+    handle = task.enqueue(True)
+    app.drain()
+    assert stream(handle) == [("a", "word")]
+
+    task.enqueue(False)
+    with pytest.raises(Reject, match="pass that on"):
+        app.drain()
+
+
+def test_the_function_of_a_step_can_emit_under_to_thread(app):
+    @app.task
+    async def job() -> None:
+        await asyncio.gather(*(step.arun(it, asyncio.to_thread, say, it) for it in "ab"))
+
+    handle = job.enqueue()
+    app.drain()
+    assert sorted(stream(handle)) == [("a", "a"), ("b", "b")]
+
+
+def test_the_emit_of_a_job_cannot_reach_a_step_from_another_thread(app):
+    @app.task
+    def job() -> None:
+        emit = step.emit
+        timer = threading.Timer(0.1, emit, ["of the first"])
+        step.run("first", timer.start)
+        step.run("second", timer.join)
+
+    handle = job.enqueue()
+    with pytest.raises(Reject, match="the step's own emit"):
+        app.drain()
+    assert stream(handle) == []
 
 
 class Model:
@@ -201,7 +279,7 @@ class Model:
         return refusal
 
 
-@pytest.mark.parametrize("way", ["argument", "read in the step", "read before the step", "no step", "concurrent"])
+@pytest.mark.parametrize("way", ["argument", "read in the step", "no step", "concurrent"])
 def test_a_shared_task_emits_for_the_job_that_has_read_emit(app, serve, way):
     model = Model()
 
@@ -213,8 +291,6 @@ def test_a_shared_task_emits_for_the_job_that_has_read_emit(app, serve, way):
                 await step.arun("a", model.reply, user, step.emit)
             case "read in the step":
                 await step.arun("a", lambda: model.reply(user, step.emit))
-            case "read before the step":
-                await step.arun("a", lambda: model.reply(user, emit))
             case "no step":
                 await model.reply(user, emit)
             case "concurrent":
@@ -239,8 +315,8 @@ def test_a_shared_task_cannot_emit_by_its_context(app, serve, caplog):
     serve()
     jobs[0].result(20)
     for job in [*jobs, chat.enqueue("carol")]:
-        assert ("pass `step.emit` itself" in job.result(20), stream(job)) == (True, [])
-    assert caplog.text.count("pass `step.emit` itself") == 3
+        assert ("pass that on" in job.result(20), stream(job)) == (True, [])
+    assert caplog.text.count("pass that on") == 3
 
 
 def test_a_stopped_job_does_not_raise_in_a_shared_thread(app, serve):
@@ -270,8 +346,7 @@ def test_whatever_a_step_or_job_awaits_emits_by_its_context(app, name):
         await asyncio.shield(nested())
         async with asyncio.TaskGroup() as group:
             group.create_task(speak("group"))
-        await asyncio.to_thread(say, "thread")
-        await asyncio.to_thread(asyncio.run, nested())
+        await asyncio.to_thread(step.emit, "thread")
 
     @app.task
     async def job() -> None:
@@ -283,24 +358,20 @@ def test_whatever_a_step_or_job_awaits_emits_by_its_context(app, name):
 
     handles = [job.enqueue(), blocking.enqueue()]
     app.drain()
-    words = ["await", "gather", "wait", "nested", "group", "thread", "nested"]
+    words = ["await", "gather", "wait", "nested", "group", "thread"]
     assert [stream(it) for it in handles] == [[(name, word) for word in words]] * 2
 
 
 @pytest.mark.parametrize("statement", ["from", "lazy from"])
-def test_a_module_that_a_job_imports_is_not_bound_to_that_job(app, statement):
-    module = {}
-
+def test_an_imported_emit_is_refused(app, statement):
     @app.task
-    def job(word: str) -> None:
-        if not module:
-            exec(f"{statement} mortarmq.tasks.step import emit\ndef speak(word): emit(word)", module)
-        step.run("a", module["speak"], word)
+    def job() -> None:
+        exec(f"{statement} mortarmq.tasks.step import emit\ndef speak(): emit(1)", module := {})
+        step.run("a", module["speak"])
 
-    for word in "xy":
-        handle = job.enqueue(word)
+    job.enqueue()
+    with pytest.raises(Reject, match="pass that on"):
         app.drain()
-        assert stream(handle) == [("a", word)]
 
 
 def test_a_loop_can_capture_emit(app):

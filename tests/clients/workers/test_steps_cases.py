@@ -91,7 +91,6 @@ SIGNALS = {
     "a name that is a path": Case([receive("..", "wait")], refusal="name"),
 }
 
-EMIT_LATER = op("emit_later", ms=400, by_context=True)
 SAVE = op("save", name="cursor", value=1)
 
 OUTPUT = {
@@ -129,18 +128,6 @@ OUTPUT = {
     ),
     "encoded at the call": Case([emit(1), op("emit_and_change")], [None] * 2, output={None: [1, ["emitted"]]}),
     "after its step": Case([run("a", op("emit_later", ms=300)), run("b", op("work", ms=500))], [ANY] * 2, output={}),
-    "in the context of a step that has succeeded": Case(
-        [run("a", EMIT_LATER), run("b", op("work", ms=1000))], [ANY] * 2, output={"b": ["late"]}
-    ),
-    "in the context of a step that has failed": Case(
-        [attempt(run("a", EMIT_LATER, op("fail"))), run("b", op("work", ms=1000))], [ANY] * 2, output={}
-    ),
-    "in an old context while no step runs": Case([run("a", EMIT_LATER), op("work", ms=1000)], [ANY] * 2, output={}),
-    "in an old context while several steps run": Case(
-        [run("a", EMIT_LATER), op("together", script=[run(it, op("work", ms=1000)) for it in "bc"])],
-        refusal="step's own",
-        output={},
-    ),
     "before a cursor in its step": Case([run("a", emit(1), attempt(SAVE))], refusal="one step per page"),
     "after a cursor in its step": Case([run("a", SAVE, attempt(emit(1)))], refusal="one step per page", output={}),
     "beside a cursor in another step": Case([run("a", SAVE), run("b", emit(1)), SAVE], [ANY] * 3, output={"b": [1]}),

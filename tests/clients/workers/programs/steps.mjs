@@ -183,8 +183,8 @@ class Interpreter {
     this.step.emit(new Map());
   }
 
-  emit_later({ ms, by_context }) {
-    setTimeout(by_context ? (value) => this.step.emit(value) : this.step.emit, ms, "late");
+  emit_later({ ms }) {
+    setTimeout(this.step.emit, ms, "late");
   }
 
   speak({ name, words, ms }) {

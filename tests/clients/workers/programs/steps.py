@@ -216,9 +216,8 @@ class Interpreter:
     def do_emit_opaque(self):
         step.emit(threading.Lock())
 
-    def do_emit_later(self, ms, by_context=False):
-        emit = (lambda value: step.emit(value)) if by_context else step.emit
-        threading.Timer(ms / 1000, contextvars.copy_context().run, [emit, "late"]).start()
+    def do_emit_later(self, ms):
+        threading.Timer(ms / 1000, step.emit, ["late"]).start()
 
     def do_speak(self, name, words, ms):
         """A step that returns the text which it has emitted. Each call has other words."""

@@ -292,6 +292,7 @@ if TYPE_CHECKING:
         readers get a `reset` for its output. The value can be JSON or any type that an argument can have.
 
         Reading `step.emit` binds it to the job and the step, so pass it as a callback without a lambda around it.
+        If an import, another thread, or a task that the step does not await has read it, it raises `Reject`.
         """
 
 else:
@@ -299,7 +300,7 @@ else:
     def __getattr__(name):
         if name != "emit":
             raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
-        return Emit(_current_steps).read_by(sys._getframe(1))
+        return Emit.read_by(sys._getframe(1), _current_steps)
 
 
 def _blocking(name: str) -> OpenStep:

@@ -180,18 +180,14 @@ class Steps(ABC):
                 step.has_output = True
             self.values.emit(step.name if step else None, text)
 
-    def only_running(self) -> OpenStep | None:
-        """The step that gets a value whose caller does not name one."""
+    def refuse_stray_output(self) -> None:
+        """Follows a value without a step. Any that is running may now lack output, so none may be saved."""
+        problem = "step.emit cannot tell to which step a value belongs"
+        refusal = Reject(f"{problem}; use the step's own emit, by reading `emit = step.emit` in its function")
         with self._lock:
-            if len(self.running) <= 1:
-                return next(iter(self.running), None)
-
-            problem = "step.emit cannot tell to which of the running steps a value belongs"
-            refusal = Reject(f"{problem}; use the step's own emit, by reading `emit = step.emit` in its function")
-            # Any of them may now lack output, so none may be saved.
             for step in self.running:
                 step.refusal = refusal
-            raise refusal
+                self.refusal = self.refusal or refusal
 
     def note_cursor(self, step: OpenStep) -> None:
         """Precedes a `save` in the function of this step."""
@@ -207,7 +203,7 @@ class Steps(ABC):
     def end_function(self, step: OpenStep, *, has_failed: bool) -> None:
         with self._lock:
             self.running.discard(step)
-            step.has_failed, step.has_returned = has_failed, True
+            step.has_returned = True
             if step.has_output:
                 self.values.end_output(step.name, is_void=has_failed)
                 step.has_output = not has_failed

@@ -92,6 +92,8 @@ class OpenStep:
         self.is_cursor = False
         """Whether it belongs to `save`, and so can be repeated."""
         self.branch = current_branch()
+        self.function_branch = self.branch
+        """Where its function runs, which under `asyncio.to_thread` is a thread."""
         self.is_own = self.branch is own_branch.get()
         """Whether the task's function has called it in its own branch."""
         self.outer = outer if (outer := inside_run.get()) and outer.steps is steps else None
@@ -112,8 +114,6 @@ class OpenStep:
         """Whether it has emitted a value that no reset has followed."""
         self.has_returned = False
         """Whether its function has ended, so that a thread which it has left behind can no longer emit for it."""
-        self.has_failed = False
-        """Whether its function has raised or was canceled."""
         self.has_cursor = False
         """Whether its function has called `save`."""
         self._signal: threading.Event | asyncio.Event | None = None
