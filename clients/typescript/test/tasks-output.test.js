@@ -102,22 +102,57 @@ for (const [subject, run] of Object.entries({
   });
 }
 
-for (const opener of ["nobody", "the job", "a step"]) {
-  test(`step.emit on a connection that ${opener} has opened belongs to the only running step`, async (t) => {
-    const ask = newConnection(t);
-    if (opener === "nobody") await ask(() => {});
-    const { app, task } = define(async (step, _job, isLater) => {
-      if (opener === "the job") await ask(() => {});
-      for (const name of "ab") await step.run(name, () => ask(() => step.emit(name)));
-      if (isLater) await ask(() => step.emit("dropped"));
-    });
-    for (const isLater of [false, true]) {
-      const job = await task.enqueue(isLater);
-      await app.drain();
-      assert.deepEqual(await outputOf(job), ["a a", "b b"]);
-    }
+const runEach = (step, action) => [..."ab"].map((name) => step.run(name, () => action(name)));
+
+for (const [subject, handler] of Object.entries({
+  "a concurrent step has opened": (step, ask) => Promise.all(runEach(step, (name) => ask(() => step.emit(name)))),
+  "a concurrent step reads in a loop": (step) => {
+    const callbacks = [];
+    const next = async () => (await sleep(50), callbacks.shift()());
+    const read = async () => void [await next(), await next()];
+    const ask = (name) => new Promise((resolve) => callbacks.push(() => resolve(step.emit(name))));
+    return Promise.all(runEach(step, (name) => (name === "a" && void read(), ask(name))));
+  },
+  "an earlier step still uses": async (step, ask) => {
+    await step.run("a", () => void ask(() => step.emit("a")));
+    await step.run("b", () => sleep(200));
+  },
+  "a failed step has opened": async (step, ask) => {
+    await step.run("a", () => ask(() => {}).then(fail)).catch(() => {});
+    await step.run("b", () => ask(() => step.emit("b")));
+  },
+})) {
+  test(`step.emit is refused on a connection that ${subject}`, async (t) => {
+    const { app, task } = define((step) => handler(step, newConnection(t)));
+    const job = await task.enqueue();
+    await assert.rejects(app.drain(), { name: "Reject", message: /the step's own emit/ });
+    assert.deepEqual(await outputOf(job), []);
   });
 }
+
+test("step.emit works in the callbacks of a step that runs alone, and is dropped between steps", async (t) => {
+  const ask = newConnection(t);
+  const { app, task } = define(async (step) => {
+    await step.run("a", () => ask(() => step.emit("a")));
+    await ask(() => step.emit("dropped"));
+  });
+  const job = await task.enqueue();
+  await app.drain();
+  assert.deepEqual(await outputOf(job), ["a a"]);
+});
+
+test("step.emit on a connection of another job does not reach that job", async (t) => {
+  const [ask, opened, emitted] = [newConnection(t), gate(), gate()];
+  const { app, task } = define(async (step, _job, user) => {
+    if (user === "alice") return step.run("a", () => ask(opened.open).then(() => emitted));
+    await opened;
+    await ask(() => step.emit(user));
+    emitted.open();
+  });
+  const jobs = await task.enqueueMany(["alice", "bob"]);
+  await app.drain({ concurrency: 2 });
+  assert.deepEqual(await Promise.all(jobs.map(outputOf)), [[], ["null bob"]]);
+});
 
 test("a step that fails is reset, also if the function goes on", async () => {
   const { app, task } = define((step) =>

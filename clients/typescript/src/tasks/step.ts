@@ -84,7 +84,8 @@ export interface Step {
    *
    * A job with steps can call it only inside the function of `run`. Once the job must stop, it throws the reason of
    * the job's `signal`, except in a callback that nothing awaits. Reading this property in a step binds it to that
-   * step, so pass `step.emit` itself to a library, whose callbacks may have the context of another step.
+   * step, so pass `step.emit` itself to a library, whose callbacks may have the context of another step. If a value's
+   * step is in doubt, the job is dead.
    */
   readonly emit: Emit;
 }

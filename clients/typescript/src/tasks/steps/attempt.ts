@@ -20,6 +20,7 @@ import { Refusal } from "./refusal.js";
 import { Run, type Ending, type Perform, type Result } from "./run.js";
 import { toJson, type Forms, type SavedValues } from "./saved/index.js";
 import { awaitSignal } from "./signals.js";
+import { frames } from "./stack.js";
 import { awaitEnds, readResults } from "./wait.js";
 
 export class Steps implements Step {
@@ -200,16 +201,21 @@ export class Steps implements Step {
 
   get emit(): Emit {
     const step = runningStepOf(this);
-    return this.#emitFor(step && this.#run.output.isRunning(step) ? step : undefined);
+    return this.#emitFor(step && this.#run.output.isCalledBy(step) ? step : undefined);
   }
 
   /** Without a step, the context of each call decides. */
   #emitFor(step: RunningStep | undefined): Emit {
     const { output } = this.#run;
     return (value) => {
-      let emitter;
+      const emitter = step ?? output.emitterFor(runningStepOf(this));
+      if (emitter instanceof Refusal) {
+        // An exception could end a connection that other jobs need.
+        this.#run.fail(emitter);
+        return;
+      }
+
       try {
-        emitter = step ?? output.emitterFor(runningStepOf(this));
         if (emitter) output.emit(value, emitter);
       } catch (error) {
         if (emitter && error instanceof Refusal) emitter.refusal = error;
@@ -253,7 +259,7 @@ export class Steps implements Step {
   /** Checks the value inside the step's middleware, so that a transaction there rolls back if it cannot be saved. */
   #call(running: RunningStep, action: (job?: object) => unknown, use: Middleware | undefined): Promise<unknown> {
     const call = async (): Promise<unknown> => {
-      const result = await (use ? action(running.job) : action());
+      const result = await frames.awaitFunctionOfStep(() => (use ? action(running.job) : action()));
       if (running.refusal) throw running.refusal;
       // A function that was told to stop may have returned without doing its work.
       this.#host.throwIfStopped();

@@ -9,6 +9,7 @@ import { causesOf, summarize } from "../../runner/failure.js";
 import { Refusal } from "./refusal.js";
 import { saveError } from "./saved/errors.js";
 import type { Form } from "./saved/index.js";
+import { currentStack } from "./stack.js";
 
 export interface Unsaved {
   name: string;
@@ -97,12 +98,8 @@ export type Branch = string[];
 
 /** Only V8's asynchronous stack traces show this. Without them, every step counts as going past an error. */
 export function currentBranch(): Branch {
-  const limit = Error.stackTraceLimit;
-  Reflect.set(Error, "stackTraceLimit", FRAMES_MAX);
-  const { stack } = new Error();
-  Reflect.set(Error, "stackTraceLimit", limit);
   return (
-    String(stack)
+    currentStack()
       .match(/(?<=^ +at async ).*/gm)
       ?.reverse() ?? []
   );
@@ -119,8 +116,6 @@ function areSiblings(failed: Branch, other: Branch): boolean {
   const [first, second] = [failed[fork], other[fork]].map((frame = "") => /^Promise\.\w+ \(index/.exec(frame)?.[0]);
   return first !== undefined && first === second;
 }
-
-const FRAMES_MAX = 100;
 
 /** The function may change an error that it gets, so its form is taken now. */
 export function errorForm(name: string, error: unknown, extend: (form: Form) => Form): () => Form {

@@ -7,12 +7,15 @@ import type { Host } from "./host.js";
 import { Refusal } from "./refusal.js";
 import type { SavedValues } from "./saved/index.js";
 import type { Emitted } from "./saved/pending.js";
+import { isUnder } from "./stack.js";
 
 /** The function of a `run` step, or a job without steps. */
 export interface Emitter {
   name: string | null;
   /** Absent until it emits or ends. */
   output?: "open" | "truncated" | "ended" | "void";
+  /** Set once the function of another step has run beside its own. */
+  hasOverlapped?: true;
   /** Set once its function has called `save`. */
   hasCursor?: true;
   /** Set if it may lack output, so that its value must not be saved. */
@@ -52,29 +55,30 @@ export class Output {
     return this.#unsent > 0 || this.#hasFailed;
   }
 
-  isRunning(step: Emitter): boolean {
-    return this.#running.has(step);
+  /**
+   * Whether the caller belongs to the step whose context it has. A reused connection or a queue calls back in the
+   * context of the code that has started it, so beside other steps, only what the function itself awaits counts.
+   */
+  isCalledBy(step: Emitter): boolean {
+    return this.#running.has(step) && (!step.hasOverlapped || isUnder("awaitFunctionOfStep"));
   }
 
   /**
-   * Returns the emitter of a value whose caller names none, or nothing if it is dropped. A reused connection or a queue
-   * calls back in the context of whoever has started it, so a context that no longer fits is not taken at its word.
+   * Returns the emitter of a value whose caller names none, or nothing if it is dropped, or else a refusal.
    *
    * @param context The step of this job in whose context the caller runs.
    */
-  emitterFor(context: Emitter | undefined): Emitter | undefined {
+  emitterFor(context: Emitter | undefined): Emitter | Refusal | undefined {
     if (this.#isClosed) return undefined;
     if (!this.#hasSteps) return this.#job;
-    if (context && context.output !== "ended") return context;
+    if (context && this.isCalledBy(context)) return context;
+    if (!context && this.#host.isCaller && (this.#running.size === 0 || isAwaited())) return this.#job;
+    if (this.#running.size === 0) return undefined;
 
-    const [only, other] = this.#running;
-    if (!context && this.#host.isCaller && (!only || isAwaited())) return this.#job;
-    if (!other) return only;
-
-    const problem = "step.emit cannot tell to which of the running steps a value belongs";
+    const problem = "step.emit cannot tell to which step a value belongs";
     const refusal = new Refusal(`${problem}; use the step's own emit: begin its function with const { emit } = step`);
     for (const step of this.#running) step.refusal = refusal;
-    throw refusal;
+    return refusal;
   }
 
   /** A late value is dropped, because an exception in a leftover timer would crash the process. */
@@ -111,11 +115,13 @@ export class Output {
   /** Precedes a `save` in the function of this step. */
   noteCursor(step: Emitter): void {
     step.hasCursor = true;
-    if (step.output && this.isRunning(step)) throw refuseCursor(step);
+    if (step.output && this.#running.has(step)) throw refuseCursor(step);
   }
 
   /** Precedes the function of a step. */
   begin(step: Emitter): void {
+    const [first] = this.#running;
+    if (first) first.hasOverlapped = step.hasOverlapped = true;
     this.#running.add(step);
   }
 
