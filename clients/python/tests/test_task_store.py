@@ -316,6 +316,15 @@ def test_a_directory_store_erases_nothing_outside_its_prefixes(tmp_path, prefix)
     assert (store.get("a/b"), store.get("a/c")) == (b"1", None)
 
 
+def test_an_erasure_fails_without_the_directory(tmp_path):
+    app = App(store=DirectoryStore(root := tmp_path / "volume" / "store"))
+    with pytest.raises(UnavailableError, match="mount its volume, or create it if nothing was ever stored"):
+        app.store.erase(key="42")
+
+    root.mkdir(parents=True)
+    app.store.erase(key="42")
+
+
 @pytest.mark.parametrize("name", ["shop", None])
 def test_stored_signal_for_a_job_of_another_app_is_refused(app, create, name):
     @app.task

@@ -371,11 +371,13 @@ test("a directory store keeps whole files inside its directory", async (t) => {
     readdirSync(root, { recursive: true, withFileTypes: true }).flatMap((it) =>
       it.isFile() ? relative(root, join(it.parentPath, it.name)) : [],
     );
-  await store.erase("app/a/");
-  await assert.rejects(store.get("app/a/1"), { code: "ENOENT", path: root });
+  const absent = /mount its volume, or create it if nothing was ever stored/;
+  await assert.rejects(store.erase("app/a/"), absent);
+  await assert.rejects(store.get("app/a/1"), absent);
 
   const bytes = Buffer.alloc(8 * MIB, 1);
   await store.put("app/a/1", bytes);
+  await store.erase("other/a/");
   let isPut = false;
   const putting = Promise.all(["app/a/1", "app/a/1", "app/ab/1"].map((path) => store.put(path, bytes))).then(
     () => (isPut = true),

@@ -58,8 +58,7 @@ class DirectoryStore:
     def get(self, path: str, /) -> bytes | None:
         with suppress(FileNotFoundError):
             return self._locate(path).read_bytes()
-        # No erasure removes the root, so its absence is an outage, as of a volume that is not mounted.
-        self._root.stat()
+        self._check_root()
         return None
 
     def erase(self, prefix: str, /) -> None:
@@ -67,6 +66,13 @@ class DirectoryStore:
         with suppress(FileNotFoundError):
             shutil.rmtree(directory)
             _sync(directory.parent)
+        self._check_root()
+
+    def _check_root(self) -> None:
+        """No erasure removes the root, so without it, a missing value may still exist."""
+        if not self._root.is_dir():
+            remedy = "mount its volume, or create it if nothing was ever stored"
+            raise FileNotFoundError(f"the directory {self._root} is absent; {remedy}")
 
     def _locate(self, path: str) -> Path:
         if "\\" in path or any(it in ("", ".", "..") for it in path.split("/")):

@@ -1,7 +1,7 @@
 /** A store in a directory. */
 
 import { randomUUID } from "node:crypto";
-import { access, mkdir, open, readFile, rename, rm } from "node:fs/promises";
+import { mkdir, open, readFile, rename, rm, stat } from "node:fs/promises";
 import { dirname, join, resolve } from "node:path";
 import { fileURLToPath } from "node:url";
 
@@ -16,6 +16,12 @@ export function directoryStore(directory: string | URL): Store {
   function locate(path: string): string {
     if (/^([\w-][\w.-]*\/)*[\w-][\w.-]*\/?$/.test(path)) return join(root, path);
     throw new RangeError(`${JSON.stringify(path)} is no path in a store`);
+  }
+
+  /** No erasure removes the root, so without it, a missing value may still exist. */
+  async function checkRoot(): Promise<void> {
+    if (await stat(root).catch(ignoreAbsence)) return;
+    throw new Error(`the directory ${root} is absent; mount its volume, or create it if nothing was ever stored`);
   }
 
   return {
@@ -39,8 +45,7 @@ export function directoryStore(directory: string | URL): Store {
 
     async get(path) {
       const bytes = await readFile(locate(path)).catch(ignoreAbsence);
-      // No erasure removes the root, so its absence is an outage, as of a volume that is not mounted.
-      if (!bytes) await access(root);
+      if (!bytes) await checkRoot();
       return bytes;
     },
 
@@ -48,6 +53,7 @@ export function directoryStore(directory: string | URL): Store {
       const erased = locate(prefix);
       await rm(erased, { recursive: true, force: true, maxRetries: 3 });
       await sync(dirname(erased)).catch(ignoreAbsence);
+      await checkRoot();
     },
   };
 }
