@@ -1,5 +1,6 @@
 """The part of S3 that the manual's store uses, in memory and on loopback."""
 
+import itertools
 import threading
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -12,10 +13,13 @@ _PAGE = 2
 
 
 class S3(ThreadingHTTPServer):
+    """Its buckets have versioning."""
+
     def __init__(self) -> None:
         super().__init__(("127.0.0.1", 0), _Handler)
-        self.objects: dict[str, bytes] = {}
-        """By `BUCKET/KEY`."""
+        self.versions: dict[tuple[str, str], bytes | None] = {}
+        """By `BUCKET/KEY` and id, the oldest first. `None` is a delete marker."""
+        self.ids = map(str, itertools.count())
 
     def variables(self, directory: Path) -> dict[str, str]:
         """They keep an AWS client from any other endpoint, and from the credentials of the user."""
@@ -37,32 +41,40 @@ class _Handler(BaseHTTPRequestHandler):
     def key(self) -> str:
         return unquote(urlsplit(self.path).path).strip("/")
 
+    @property
+    def query(self) -> dict[str, str]:
+        return dict(parse_qsl(urlsplit(self.path).query))
+
     def do_PUT(self) -> None:
-        self.server.objects[self.key] = self.rfile.read(int(self.headers["Content-Length"]))
+        self.server.versions[self.key, next(self.server.ids)] = self.rfile.read(int(self.headers["Content-Length"]))
         self.respond(200)
 
     def do_DELETE(self) -> None:
-        self.server.objects.pop(self.key, None)
+        if version := self.query.get("versionId"):
+            self.server.versions.pop((self.key, version), None)
+        else:
+            self.server.versions[self.key, next(self.server.ids)] = None
         self.respond(204)
 
     def do_GET(self) -> None:
+        latest = {path: data for (path, _), data in self.server.versions.copy().items()}
         if "/" not in self.key:
             self.respond(200, self.listing().encode())
-        elif self.key in self.server.objects:
-            self.respond(200, self.server.objects[self.key])
+        elif (data := latest.get(self.key)) is not None:
+            self.respond(200, data)
         else:
             self.respond(404, b"<Error><Code>NoSuchKey</Code></Error>")
 
     def listing(self) -> str:
-        query = dict(parse_qsl(urlsplit(self.path).query))
-        keys = sorted(it.partition("/")[2] for it in self.server.objects if it.startswith(f"{self.key}/"))
-        keys = [it for it in keys if it.startswith(query["prefix"]) and it > query.get("continuation-token", "")]
+        """The first page of the versions."""
+        parts = []
+        for (path, version), data in self.server.versions.copy().items():
+            if path.startswith(f"{self.key}/{self.query['prefix']}"):
+                tag = "DeleteMarker" if data is None else "Version"
+                parts.append(f"<{tag}><Key>{path.partition('/')[2]}</Key><VersionId>{version}</VersionId></{tag}>")
 
-        parts = [f"<Contents><Key>{key}</Key></Contents>" for key in keys[:_PAGE]]
-        if keys[_PAGE:]:
-            token = f"<NextContinuationToken>{keys[_PAGE - 1]}</NextContinuationToken>"
-            parts.append(f"<IsTruncated>true</IsTruncated>{token}")
-        return f"<ListBucketResult>{''.join(parts)}</ListBucketResult>"
+        is_truncated = f"<IsTruncated>{'true' if parts[_PAGE:] else 'false'}</IsTruncated>"
+        return f"<ListVersionsResult>{is_truncated}{''.join(parts[:_PAGE])}</ListVersionsResult>"
 
     def respond(self, status: int, body: bytes = b"") -> None:
         self.send_response(status)

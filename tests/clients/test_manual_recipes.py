@@ -3,6 +3,7 @@
 `test_manual.py` runs the examples that print their output, such as the approval.
 """
 
+import hashlib
 import json
 import os
 import shlex
@@ -206,9 +207,11 @@ except ResultUnavailableError:
         for name in [it for it in shell.variables if it.startswith("AWS_")]:
             del shell.variables[name]
         shell.variables |= s3.variables(tmp_path)
+        expired = f"jobs/shop/{hashlib.sha256(b'a').hexdigest()}/expired"
+        s3.versions |= {(expired, "old"): b"1", (expired, "marker"): None}
         assert shell.evaluate(language, programs[language]) == "3000000\n"
 
-    assert [path.split("/")[:2] for path in s3.objects] == [["jobs", "shop"]] * 3
+    assert [path.split("/")[:2] for path, _ in s3.versions] == [["jobs", "shop"]] * 3
 
 
 @both_languages
