@@ -271,3 +271,52 @@ def test_a_canceled_wait_leaves_its_signal_to_the_next_round(app):
     handle = job.enqueue()
     app.drain()
     assert handle.result(0) == 1
+
+
+@pytest.mark.parametrize("way", ["race", "race and sleep", "check"])
+def test_a_wait_that_nothing_awaits_leaves_its_signal_to_the_next_round(app, way):
+    async def more() -> None:
+        await asyncio.to_thread(handle.signal, "stop")
+        await asyncio.sleep(1.5)
+
+    async def work(count: int) -> object:
+        stop = asyncio.create_task(step.await_for_signal("stop", "stop"))
+        page = asyncio.create_task(step.arun("page", asyncio.sleep, count))
+        await asyncio.wait([page] if way == "check" else [stop, page], return_when=asyncio.FIRST_COMPLETED)
+        if stop.done():
+            await stop
+            return step.done(count)
+        await step.arun("more", more)
+        if way == "race and sleep":
+            await step.asleep("nap", DAY)
+        return count + 1
+
+    @app.task
+    async def job() -> int:
+        return await step.aloop("work", work, 0)
+
+    handle = job.enqueue()
+    app.drain(skip_delays=True)
+    assert handle.result(0) == 1
+
+
+@pytest.mark.parametrize(("is_gathered", "rounds"), [(True, 1), (False, 2)])
+def test_rounds_cannot_share_a_signal_in_a_task(app, is_gathered, rounds):
+    messages = []
+
+    async def answer(count: int) -> object:
+        message = asyncio.create_task(step.await_for_signal("next", "message"))
+        work = step.arun("work", asyncio.sleep, 0.5)
+        await (asyncio.gather(message, work) if is_gathered else work)
+        record(await message)
+        return step.done() if count == 3 else count + 1
+
+    @app.task
+    async def chat() -> None:
+        await step.aloop("chat", answer, 0)
+
+    record = messages.append
+    chat.enqueue().signal("message")
+    with pytest.raises(Reject, match="its own name"):
+        app.drain()
+    assert len(messages) == rounds

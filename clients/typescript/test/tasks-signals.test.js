@@ -265,33 +265,43 @@ test("a loop cannot use a signal in each round, even if a wait before it has use
   await assert.rejects(app.drain(), /an earlier round of a loop has used the signal "go"/);
 });
 
-/** A loop whose first wait gets the signal after it has lost. `after` gets that wait, and can end the loop. */
-async function loseThenSignal(after) {
-  const { app, task } = define((step) =>
-    step.loop("work", 0, async (round) => {
-      const stop = step.waitForSignal("stop", "stop");
-      const winner = await Promise.race([stop, step.run("page", () => (round === 0 ? null : sleep(1000)))]);
-      if (winner === "stop") return step.done(round);
+for (const [subject, wrap] of Object.entries({
+  "a wait": (wait) => wait,
+  "a function around a wait": async (wait) => await wait,
+  "a chain of a wait": (wait) => wait.then(String),
+})) {
+  test(`${subject} that has lost its race leaves the signal to the next round, also after a resume`, async () => {
+    for (const sleeps of [false, true]) {
+      const { app, task } = define((step) =>
+        step.loop("work", 0, async (round) => {
+          const stop = wrap(step.waitForSignal("stop", "stop"));
+          const winner = await Promise.race([stop, step.run("page", () => (round === 0 ? null : sleep(500)))]);
+          if (winner === "stop") return step.done(round);
 
-      await step.run("more", () => job.signal("stop", "stop").then(() => sleep(1500)));
-      return (await after(step, stop)) ?? round + 1;
-    }),
-  );
-  const job = await task.enqueue();
-  await app.drain({ skipDelays: true });
-  return job.result(SOON);
+          await step.run("more", () => job.signal("stop", "stop").then(() => sleep(1500)));
+          if (sleeps) await step.sleep("nap", HOUR_MS);
+          return round + 1;
+        }),
+      );
+      const job = await task.enqueue();
+      await app.drain({ skipDelays: true });
+      assert.equal(await job.result(SOON), 1);
+    }
+  });
 }
 
-test("a wait that has lost its race leaves the signal to the next round, also after a resume", async () => {
-  assert.equal(await loseThenSignal(() => undefined), 1);
-  assert.equal(await loseThenSignal((step) => step.sleep("nap", HOUR_MS)), 1);
-});
-
-test("a wait that has lost its race uses the signal if its round takes it up again", async () => {
-  for (const take of [(stop) => stop, (stop) => stop.then(String), (stop) => Promise.any([stop])]) {
-    const handle = async (_step, stop) => void (await take(stop));
-    await assert.rejects(loseThenSignal(handle), /an earlier round of a loop has used the signal "stop"/);
-  }
+test("a loop cannot use a signal in each round by awaiting it late", async () => {
+  const { app, task } = define((step) =>
+    step.loop("chat", 0, async (round) => {
+      const message = step.waitForSignal("next", "message");
+      message.catch(() => {});
+      await step.run("work", () => sleep(300));
+      await message;
+      return round === 2 ? step.done() : round + 1;
+    }),
+  );
+  await (await task.enqueue()).signal("message");
+  await assert.rejects(app.drain(), /an earlier round of a loop has used the signal "message"/);
 });
 
 for (const combinator of ["all", "race"]) {

@@ -15,7 +15,6 @@ import type { Host } from "./host.js";
 import { Done, loop } from "./loop.js";
 import { isAwaited } from "./output.js";
 import { findOutcomes, isPermanent, outcomeOf, setOutcomes } from "./saved/outcomes.js";
-import { Uptake } from "./races.js";
 import { Refusal } from "./refusal.js";
 import { Run, type Ending, type Perform, type Result } from "./run.js";
 import { toJson, type Forms, type SavedValues } from "./saved/index.js";
@@ -85,11 +84,10 @@ export class Steps implements Step {
   }
 
   waitForSignal<T>(name: string, signal: string, options?: SignalOptions<T>): Promise<T> {
-    const uptake = new Uptake();
-    return this.#run.watchPause(name, this.#waitForSignal(name, signal, uptake, options), uptake);
+    return this.#run.watchPause(name, this.#waitForSignal(name, signal, options));
   }
 
-  async #waitForSignal<T>(name: string, signal: string, uptake: Uptake, options: SignalOptions<T> = {}): Promise<T> {
+  async #waitForSignal<T>(name: string, signal: string, options: SignalOptions<T> = {}): Promise<T> {
     if (typeof signal !== "string") throw new TypeError("expected the name of a step, and then that of a signal");
     checkNames(options, ["schema", "timeoutMs"]);
     const { schema, timeoutMs = Infinity } = options;
@@ -97,7 +95,7 @@ export class Steps implements Step {
     checkTimeout(timeoutMs);
 
     return await this.#run.step<"signal", T>(name, "signal", (turn, saved) =>
-      awaitSignal(this.#run, this.#host, turn, saved, { signal, schema, timeoutMs, uptake }),
+      awaitSignal(this.#run, this.#host, turn, saved, { signal, schema, timeoutMs }),
     );
   }
 

@@ -5,6 +5,7 @@ import { pendingFollowUps, Refusal } from "./refusal.js";
 import type { Scope } from "./saved/names.js";
 import type { Run } from "./run.js";
 import type { Host } from "./host.js";
+import { frames } from "./stack.js";
 import type { Turn } from "./turns.js";
 import { awaitEnds } from "./wait.js";
 
@@ -78,7 +79,7 @@ async function runRounds(
     const scope = outer.open(name);
     run.roundChecks.add(check);
     const result = await scope
-      .run(() => round(state))
+      .run(() => frames.awaitRoundOfLoop(() => round(state)))
       .finally(() => {
         run.roundChecks.delete(check);
         return run.turns.endRound(scope.prefix);

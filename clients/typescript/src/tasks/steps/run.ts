@@ -13,7 +13,7 @@ import type { Host } from "./host.js";
 import { Output } from "./output.js";
 import { Overtakes } from "./overtakes.js";
 import { Reporter } from "./progress.js";
-import { follow, watchForRace, type Uptake } from "./races.js";
+import { follow, watchForRace } from "./races.js";
 import { pendingFollowUps, Refusal } from "./refusal.js";
 import { hiddenName, Scope } from "./saved/names.js";
 import { SavedValues, type Digests, type Form, type Forms } from "./saved/index.js";
@@ -135,13 +135,13 @@ export class Run {
   }
 
   /** Returns the promise of a sleep or wait that has just been called. */
-  watchPause<T>(name: string, promise: Promise<T>, uptake?: Uptake): Promise<T> {
+  watchPause<T>(name: string, promise: Promise<T>): Promise<T> {
     const { prefix } = this.scope;
     const onRace = (): void => {
       // A race against the job's signal loses nothing at a suspension. The first listener is that of the requests.
       if (getEventListeners(this.#host.job.signal, "abort").length <= 1) this.turns.markRaced(prefix + name);
     };
-    return watchForRace(promise, onRace, uptake);
+    return watchForRace(promise, onRace);
   }
 
   /** A wait that the function has not asked for, and that has no value. */
@@ -278,25 +278,18 @@ export class Run {
   }
 
   /**
-   * As `complete`, for a value that its save uses up. The save begins when the function takes the value, and precedes
-   * the next step, so that a step that has lost its race leaves the value to a later round.
+   * As `complete`, for a value whose save depends on whether it has won its race. That save begins when the function
+   * gets the value, and precedes the next step.
    */
-  async consume(turn: Turn, { form, value, ...options }: Result, uptake: Uptake): Promise<Ending> {
+  async consume(turn: Turn, form: Form, value: unknown, optionsOf: () => SaveOptions): Promise<Ending> {
     const { scope } = this;
     await this.turns.end(turn);
     await this.turns.handOver(turn);
     if (scope.hasEnded) return forever();
 
-    const { order } = turn;
-    const save = async (): Promise<void> => {
-      this.saved.setForm(turn.name, { ...form, order }, options);
-      await this.saved.flush();
-    };
-    uptake.whenTaken(() => {
-      if (scope.hasEnded) return;
-      this.#deciding = save();
-      this.#deciding.catch((error: unknown) => this.fail(error));
-    });
+    this.saved.setForm(turn.name, { ...form, order: turn.order }, optionsOf());
+    this.#deciding = this.saved.flush();
+    this.#deciding.catch((error: unknown) => this.fail(error));
     return { value };
   }
 

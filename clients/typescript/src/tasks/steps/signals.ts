@@ -3,10 +3,10 @@
 import { formatIssues, type StandardSchema } from "../input.js";
 import { checkSignalName, SignalTimeoutError } from "../signals.js";
 import type { Host } from "./host.js";
-import type { Uptake } from "./races.js";
 import { Refusal } from "./refusal.js";
 import type { Ending, Run } from "./run.js";
 import type { Form, Forms, SavedValues } from "./saved/index.js";
+import { isUnder } from "./stack.js";
 import { pauseUntil } from "./suspension.js";
 import type { Turn } from "./turns.js";
 
@@ -14,7 +14,6 @@ export interface SignalWait {
   signal: string;
   schema: StandardSchema | undefined;
   timeoutMs: number;
-  uptake: Uptake;
 }
 
 /** Ends with the signal's value, or at the timeout. The job may be suspended instead. */
@@ -52,14 +51,18 @@ export async function awaitSignal(
     if (found ?? isLate) run.reporter.release();
 
     if (found) {
-      if (found.used_by !== null) await checkUser(run.saved, found.used_by, signal);
+      const wasLeft = found.used_by === UNAWAITED;
+      if (found.used_by !== null && !wasLeft) await checkUser(run.saved, found.used_by, signal);
       const form = await run.saved.unpack(turn.name, { ...waiting, value: found.value });
       // A value that the schema rejects is saved too, so that the dead job shows it.
       const value = await convert(wait, form.value).catch((error: unknown) => {
-        run.saved.setForm(turn.name, form, { usedSignal: signal });
+        run.saved.setForm(turn.name, form, { usedSignal: [signal, turn.name] });
         throw error;
       });
-      return run.consume(turn, { form, value, usedSignal: signal }, wait.uptake);
+      return await run.consume(turn, form, value, () => {
+        const isTaken = !turn.prefix || isUnder("awaitRoundOfLoop") || (wasLeft && run.turns.isFirst(turn));
+        return { usedSignal: [signal, isTaken ? turn.name : UNAWAITED] };
+      });
     }
     if (isLate) {
       const error = until === null ? unsupplied(signal) : new SignalTimeoutError(signal);
@@ -99,3 +102,6 @@ function unsupplied(signal: string): Error {
   const remedy = "supply it through `withSignals` of mortarmq/testing, or give the wait a timeoutMs";
   return new Error(`a direct call would wait for ever for the signal "${signal}"; ${remedy}`);
 }
+
+/** The user of a signal whose wait may have lost a race. It frees a slot, and a later round still gets it. */
+const UNAWAITED = "$unawaited";

@@ -5,6 +5,9 @@ export const frames = {
   async awaitFunctionOfStep(call: () => unknown): Promise<unknown> {
     return await call();
   },
+  async awaitRoundOfLoop(call: () => unknown): Promise<unknown> {
+    return await call();
+  },
 };
 
 /** Whether such a function has called the caller, or awaits it. A callback or a race that is decided ends the trace. */

@@ -134,6 +134,11 @@ export class Turns {
     return this.#open.size > 0;
   }
 
+  /** Whether no other result has come between a step's call and its own, which the function is getting. */
+  isFirst({ handovers }: Turn): boolean {
+    return this.#handovers === handovers + 1;
+  }
+
   /** Whether a step that has overtaken this one in an earlier run has yet to begin. */
   isHeld({ saved }: Turn): boolean {
     if (this.#isClosed || this.#misses >= MISSES_MAX) return false;

@@ -32,7 +32,7 @@ from .outcomes import (
     result_of,
     without_result,
 )
-from .saved import MISSING, SavedValues, received_signal
+from .saved import MISSING, UNAWAITED, SavedValues, received_signal
 
 if TYPE_CHECKING:
     from ..task import Enqueuer
@@ -255,11 +255,13 @@ class AttemptSteps(Steps):
 
     async def _await_signal(self, step: OpenStep, waiting: dict[str, Any]) -> Ending:
         signal, until_ms = waiting["signal"], waiting["until"] or now_ms() + FOREVER_MS
+        ends = self.ends
         with saving_cancel(step):
             while True:
                 # The clock is read first, so that a signal from before the deadline is always found.
                 is_over = now_ms() >= until_ms
-                if (value := await step.offload(self._read_signal, step, signal)) is not MISSING or is_over:
+                value, was_left = await step.offload(self._read_signal, step, signal)
+                if value is not MISSING or is_over:
                     break
                 look_at = min(until_ms, now_ms() + _RACE_CHECK_INTERVAL_MS)
                 await self._pause(step, Suspension(until_ms, on_signal=True), look_at)
@@ -268,7 +270,11 @@ class AttemptSteps(Steps):
 
         if value is not MISSING:
             # Nothing is awaited from here on, so a wait that is canceled leaves its signal unused.
-            self.put_before_next_step(step.name, step.ordered(waiting | {"value": value}))
+            record = waiting | {"value": value}
+            # A wait that finds a left signal before any other step has ended cannot have lost a race.
+            if not step.is_awaited_by_round() and not (was_left and self.ends == ends):
+                record["unawaited"] = True
+            self.put_before_next_step(step.name, step.ordered(record))
             return Ending(value)
 
         error = signal_timeout(signal)
@@ -280,15 +286,15 @@ class AttemptSteps(Steps):
         self.save_later(step.name, put, error)
         return Ending(error=error)
 
-    def _read_signal(self, step: OpenStep, signal: str) -> Any:
-        """Returns its value, or `MISSING`."""
+    def _read_signal(self, step: OpenStep, signal: str) -> tuple[Any, bool]:
+        """Returns its value or `MISSING`, and whether an earlier wait has left it."""
         job_id, group = self._execution.fields["id"], self._execution.message.group
         if not (found := perform(self._execution, partial(read_signal, job_id, group, signal), self._client)):
-            return MISSING
+            return MISSING, False
 
-        if (user := found["used_by"]) and received_signal(self.values.get(user)) != signal:
+        if (user := found["used_by"]) not in (None, UNAWAITED) and received_signal(self.values.get(user)) != signal:
             raise used_signal(step, signal)
-        return self.values.stored.unpack_value(found["value"])
+        return self.values.stored.unpack_value(found["value"]), user == UNAWAITED
 
     async def _await_outcomes(self, step: OpenStep, ids: list[str], timeout_ms: int | None) -> list[Outcome]:
         while isinstance(outcomes := await step.offload(self._read_outcomes, step, ids, timeout_ms), Suspension):

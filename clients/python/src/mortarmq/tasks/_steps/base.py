@@ -85,6 +85,7 @@ class Steps(ABC):
         self.open: set[OpenStep] = set()
         self.changes = 0
         """How often a step has begun or ended."""
+        self.ends = 0
         self.is_finishing = False
         """Whether the function has ended, and its open steps are awaited."""
         self.refusal: Exception | None = None
@@ -156,6 +157,7 @@ class Steps(ABC):
         with self._lock:
             self.open.discard(step)
             self.changes += 1
+            self.ends += 1
             self.order.leave(step)
 
     def note_step(self) -> None:

@@ -17,7 +17,7 @@ from ...errors import Reject
 from ...message import check_str
 from .._runner.execution import Suspension
 from .._storage import NoStoreError
-from .branches import current_branch, own_branch, take_loop_turns, waiters_of, waiting_chain
+from .branches import Branch, current_branch, own_branch, take_loop_turns, waiters_of, waiting_chain
 from .order import Position
 from .saved import MISSING
 from .stored import has_packed
@@ -50,6 +50,7 @@ class Round:
     """The names that it has used, also in its own loops."""
     children: dict[Job[Any], None] = field(default_factory=dict)
     """The jobs that it has started, and has not seen end."""
+    branch: Branch = field(default_factory=current_branch)
     is_over: bool = False
 
     def with_outer(self) -> list[Round]:
@@ -231,6 +232,14 @@ class OpenStep:
             raise suspension
         if self.is_late:
             raise self._abandonment()
+
+    def is_awaited_by_round(self) -> bool:
+        """Whether the function of its round is sure to get its result. Outside a loop, that counts as given."""
+        if self.round is None or self.branch is self.round.branch:
+            return True
+        return isinstance(self.branch, asyncio.Task) and any(
+            it is self.round.branch and group is None for it, group in waiting_chain(self.branch)
+        )
 
     def has_lost_race(self) -> bool:
         """Whether the function has stopped waiting for it since an earlier call, without canceling it."""

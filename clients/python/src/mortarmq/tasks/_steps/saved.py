@@ -28,6 +28,8 @@ if TYPE_CHECKING:
 
 MISSING = sentinel("MISSING")
 """Stands for a name without a value, since `None` is a value."""
+UNAWAITED = "$unawaited"
+"""The user of a signal whose wait may have lost a race. It frees a slot, and a later round still gets it."""
 
 _NAMES_MAX = 100_000
 _JOB_BYTES_MAX = 64 << 20
@@ -83,7 +85,7 @@ class Values:
             self._forget(name)
             self._check_room(name, _size_of(name, text))
             self._keep(name, text)
-            self._pending[name] = Change(name, text, drop=drop, advances=advances, signal=received_signal(value))
+            self._pending[name] = Change(name, text, drop=drop, advances=advances, use=_use_of(name, value))
 
     def put_record(self, name: str, record: dict[str, Any], *, drop: str | None = None, advances: bool = False) -> None:
         """As `put`, for the record of a step. It leaves out the tag of a value that needs none."""
@@ -413,6 +415,11 @@ def with_extra(record: dict[str, Any], **fields: object) -> dict[str, Any]:
 def received_signal(saved: object) -> str | None:
     """The name of the signal, if this is the record of a wait that has got it."""
     return saved["signal"] if isinstance(saved, dict) and saved.get("$step") == "signal" and "value" in saved else None
+
+
+def _use_of(name: str, saved: Any) -> tuple[str, str] | None:
+    signal = received_signal(saved)
+    return (signal, UNAWAITED if "unawaited" in saved else name) if signal else None
 
 
 def _children_record(ids: list[str], digest: str | None) -> dict[str, Any]:

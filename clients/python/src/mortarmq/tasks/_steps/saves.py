@@ -20,8 +20,8 @@ class Change(NamedTuple):
     """The prefix of the values that are dropped in the same commit."""
     advances: bool = False
     """Whether it is the value of a function that has just succeeded, so that the job's attempts start again."""
-    signal: str | None = None
-    """The signal that it has received, which the same commit marks as used."""
+    use: tuple[str, str] | None = None
+    """The signal that it has received, and the name by which the same commit marks that as used."""
     items: int = 0
     """The values or marks in a part of output."""
 
@@ -31,9 +31,7 @@ def split(changes: Iterable[Change]) -> Iterator[list[Change]]:
     batch: list[Change] = []
     size = 0
     for change in changes:
-        change_size = len(
-            encode_json([change.name, change.drop, change.signal and change.signal + change.name]).encode()
-        ) + len(change.text)
+        change_size = len(encode_json([change.name, change.drop, change.use]).encode()) + len(change.text)
         is_full = len(batch) == _CHANGES_MAX or size + change_size > _BYTES_MAX
         # The broker drops first, and would take the output for that of the loop's next round.
         if batch and (is_full or (change.drop and batch[0].kind == "output")):
@@ -65,7 +63,7 @@ def body_of(changes: Sequence[Change], number: int, first: int) -> bytes:
         members.append(b'"pages":{%b}' % pages)
     if drops := [it.drop for it in changes if it.drop]:
         members.append(b'"drop":%b' % encode_json(drops).encode())
-    if signals := {it.signal: it.name for it in changes if it.signal}:
+    if signals := dict(it.use for it in changes if it.use):
         members.append(b'"used_signals":%b' % encode_json(signals).encode())
     if parts := [it.text for it in changes if it.kind == "output"]:
         members.append(b'"output":{"first":%d,"parts":[%b]}' % (first, b",".join(parts)))

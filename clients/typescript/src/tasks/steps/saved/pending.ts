@@ -30,8 +30,8 @@ export interface SaveOptions {
   drop?: string;
   /** Set for the first value of a `run` step, which gives the job all its attempts again. */
   isAdvance?: boolean;
-  /** The name of the signal that the step has received. */
-  usedSignal?: string;
+  /** The signal that the step has received, and the name by which it is marked as used. */
+  usedSignal?: [signal: string, user: string];
 }
 
 export type Change = SaveOptions & { text: string; isPage?: boolean; upload?: Upload };
@@ -90,16 +90,14 @@ export class Pending {
       if (isUploading(change)) break;
       const { text, isPage, drop, isAdvance, usedSignal } = change;
       const isFirst = bytes === 0;
-      bytes +=
-        Buffer.byteLength(JSON.stringify([name, drop ?? "", usedSignal && [usedSignal, name]])) +
-        Buffer.byteLength(text);
+      bytes += Buffer.byteLength(JSON.stringify([name, drop ?? "", usedSignal])) + Buffer.byteLength(text);
       count += (drop ?? usedSignal) === undefined ? 1 : 2;
       if (!isFirst && (bytes > SAVE_BYTES_MAX || count > SAVE_ITEMS_MAX)) break;
 
       (isPage ? (save.pages ??= {}) : save.values)[name] = JSON.parse(text);
       if (drop !== undefined) (save.drop ??= []).push(drop);
       if (isAdvance) save.advanced = true;
-      if (usedSignal) save.used_signals = { ...save.used_signals, [usedSignal]: name };
+      if (usedSignal) save.used_signals = { ...save.used_signals, [usedSignal[0]]: usedSignal[1] };
       this.#changes.delete(name);
     }
     return save;
