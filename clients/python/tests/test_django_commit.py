@@ -382,7 +382,7 @@ def test_task_keeps_its_options(app, no_senders, monkeypatch):
 
     with transaction.atomic():
         repeats = [once.enqueue(1), *once.enqueue_many([2, 3]), once.enqueue(1)]
-        delayed = plain.options(delay=7200, priority=2, key="acme").enqueue(4)
+        delayed = plain.options(delay=7200, priority=2, key="acme", tags=["é"]).enqueue(4)
         expired = plain.options(ttl=60).enqueue(5)
         latest = [unique.options(unique_key="k").enqueue(number) for number in (6, 7)]
         for options in ({"key": "é" * 128}, {"idempotency_key": ""}):
@@ -394,7 +394,7 @@ def test_task_keeps_its_options(app, no_senders, monkeypatch):
     assert [job.status()["id"] for job in repeats] == [job.id for job in (*first, first[0])]
     assert [job.result(30) for job in latest] == [7, 7]
     assert delayed.status()["due_in_ms"] == pytest.approx(3_600_000, abs=60_000)
-    assert [message.key for message in app.client.peek("plain", partition=2)] == ["acme"]
+    assert [(it.key, it.tags) for it in app.client.peek("plain", partition=2)] == [("acme", ["é"])]
     with pytest.raises(JobFailedError, match="ttl"):
         expired.result(30)
 

@@ -110,11 +110,11 @@ def test_row_has_only_the_reference_of_stored_arguments(database, mortarmq_broke
     assert (tmp_path / json.loads(value)["$stored"]).read_bytes() == b'{"text":"secret"}'
 
 
-def test_debounced_job_has_its_key_and_delay(database, app):
+def test_debounced_job_has_its_key_delay_and_tags(database, app):
     reindex = app.task(lambda document: None, name="reindex", debounce=3600)
     with database.connect() as db:
-        reindex.options(connection=db).enqueue(17)
-    assert database.select("headers") == [({"mortarmq-unique": "reindex"},)]
+        reindex.options(connection=db, tags=["é"]).enqueue(17)
+    assert database.select("headers") == [({"mortarmq-unique": "reindex", "mortarmq-tags": '["é"]'},)]
 
     reindex.enqueue(17)
     assert database.select("key, run_at > now() + '59 min'") == [(app.client.peek("reindex")[0].key, True)]

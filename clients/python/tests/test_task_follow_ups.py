@@ -39,6 +39,21 @@ def test_follow_ups_are_stored_once_with_the_result(app, mail, is_async):
     assert [it.view["message"]["priority"] for it in mail.list_jobs("delayed")] == [2]
 
 
+def test_middleware_and_follow_ups_get_the_tags(app, mail):
+    seen = []
+
+    @app.middleware
+    def record(job):
+        seen.append(job.tags)
+        yield
+
+    tags = ["a"]
+    order = app.task(lambda: mail.options(tags=("b",)).follow_up([1]), name="order").options(tags=tags)
+    tags.append("later")
+    order.enqueue()
+    assert (app.drain(), seen) == (2, [["a"], ["a", "b"]])
+
+
 def test_failing_middleware_drops_the_follow_ups(app, mail):
     @app.middleware
     def commit(job):

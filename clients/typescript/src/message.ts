@@ -6,6 +6,7 @@ import { types } from "node:util";
 import { checkJson, checkNames, checkNoOptions, checkNoTimestamp, parseExactly, warn } from "./checks.js";
 import { Postpone } from "./errors.js";
 import { shared, shareClasses } from "./copies.js";
+import { readTags, TAGS_HEADER } from "./tags.js";
 
 export interface PublishOptions {
   /** Messages with the same key are handled in order. */
@@ -139,6 +140,11 @@ export class Message {
   /** The W3C trace context that it was published with. */
   get traceparent(): string | undefined {
     return this.headers.traceparent;
+  }
+
+  /** The tags of its job. A malformed header has none. */
+  get tags(): string[] {
+    return readTags(this.headers[TAGS_HEADER]);
   }
 }
 

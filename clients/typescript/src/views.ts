@@ -93,6 +93,8 @@ export interface Job {
   /** The later job of its key, if `cause` is "superseded". That job may be superseded too. */
   superseded_by?: { id: string; partition: number; offset: number; sequence: number } | null;
   dead_letter?: { topic: string; partition: number; sequence: number };
+  /** Set if it is dead, and can no longer be retried. */
+  purged?: boolean;
   /** Why it waits. */
   reason: string | null;
   /** The value of its ack, or `null`. Present only if it is `done` and the caller may produce or consume. */
@@ -115,10 +117,18 @@ export interface JobMessage {
   value_base64: string;
   key?: string;
   key_encoding?: "base64";
+  headers?: { name: string; value: string }[];
   priority?: number;
   timestamp_ms: number;
   /** Ascends with the commits of its shard. */
   commit_index: number;
+}
+
+/** Jobs that a search could not examine. */
+export interface Skipped {
+  reason: string;
+  topic?: string;
+  count?: number;
 }
 
 export interface Schedule {

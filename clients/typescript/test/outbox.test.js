@@ -71,15 +71,15 @@ test("a job commits with the transaction, and its topic exists", async (t) => {
   assert.deepEqual(await client.peek("outbox-resize"), []);
 });
 
-test("a debounced job has its key and delay", async (t) => {
+test("a debounced job has its key, delay and tags", async (t) => {
   const { db, rows } = await database(t);
   const task = new App(client).task("outbox-reindex", { debounceMs: 3_600_000 }, () => {});
-  await task.enqueue(17, { connection: db });
+  await task.enqueue(17, { connection: db, tags: ["é"] });
   await db.query("COMMIT");
 
   await task.enqueue(17);
   const [{ key, headers, run_at }] = await rows();
-  assert.deepEqual(headers, { "mortarmq-unique": task.name });
+  assert.deepEqual(headers, { "mortarmq-unique": task.name, "mortarmq-tags": '["é"]' });
   assert.equal(key, (await client.peek(task.name))[0].key);
   assert(run_at - Date.now() > 3_500_000);
 });

@@ -10,6 +10,7 @@ from dataclasses import KW_ONLY, dataclass, field
 from typing import Any, NamedTuple, NoReturn
 
 from ._durations import Duration, from_now, milliseconds
+from ._tags import read_tags
 from .errors import HandlerTimeoutError, LeaseLostError, Postpone
 
 TOPIC_NAME = re.compile(r"[A-Za-z0-9._@:~-]{1,200}")
@@ -94,6 +95,11 @@ class Message:
     def traceparent(self) -> str | None:
         """The W3C trace context that it was published with."""
         return self.headers.get("traceparent")
+
+    @property
+    def tags(self) -> list[str]:
+        """The tags of its job. A malformed header has none."""
+        return read_tags(self.headers)
 
 
 @dataclass(slots=True)
@@ -189,11 +195,10 @@ def encode_batch(messages: Iterable[object]) -> list[dict[str, object]]:
 
 def decode[M: Message](kind: type[M], fields: dict[str, Any], *more: Any) -> M:
     """Reads a message of a response with Base64 payloads. `more` holds the further fields of a subclass."""
-    headers = {_text(it, "name"): _text(it, "value") for it in fields["headers"]} if "headers" in fields else {}
     return kind(
         a2b_base64(fields["payload"]),
         _text(fields, "key") if "key" in fields else None,
-        headers,
+        decode_headers(fields),
         fields["topic"],
         fields["partition"],
         fields["sequence"],
@@ -204,6 +209,10 @@ def decode[M: Message](kind: type[M], fields: dict[str, Any], *more: Any) -> M:
         priority=fields.get("priority", 0),
         id=fields["id"],
     )
+
+
+def decode_headers(fields: Mapping[str, Any]) -> dict[str, str]:
+    return {_text(it, "name"): _text(it, "value") for it in fields["headers"]} if "headers" in fields else {}
 
 
 def decode_delivery(fields: dict[str, Any], group: str) -> Delivery:

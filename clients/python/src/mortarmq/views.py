@@ -104,6 +104,8 @@ class JobMessage(TypedDict):
     """The exact bytes of the value."""
     key: NotRequired[str]
     key_encoding: NotRequired[Literal["base64"]]
+    headers: NotRequired[list[dict[str, str]]]
+    """Each has a `name` and a `value`."""
     priority: NotRequired[int]
     timestamp_ms: int
     commit_index: int
@@ -140,6 +142,8 @@ class Job(TypedDict):
     superseded_by: NotRequired[Successor | None]
     """The later job of its key, if `cause` is "superseded". That job may be superseded too."""
     dead_letter: NotRequired[MessageLocation]
+    purged: NotRequired[bool]
+    """Set if it is dead, and can no longer be retried."""
     reason: str | None
     """Why it waits."""
     waiting: NotRequired[Wait]
@@ -166,6 +170,14 @@ class JobChange(TypedDict):
     error: NotRequired[str]
     code: NotRequired[str]
     outcome: NotRequired[Literal["refused", "unknown"]]
+
+
+class Skipped(TypedDict):
+    """Jobs that a search could not examine."""
+
+    reason: str
+    topic: NotRequired[str]
+    count: NotRequired[int]
 
 
 class Schedule(TypedDict):

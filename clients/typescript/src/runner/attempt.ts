@@ -258,6 +258,10 @@ class JobContext implements RunningJob {
     }
   }
 
+  get tags(): string[] {
+    return this.#attempt.message.tags;
+  }
+
   get signal(): AbortSignal {
     return this.#attempt.signal;
   }

@@ -126,4 +126,4 @@ class Layer<T> {
   }
 }
 
-const RESERVED = ["task", "id", "attempt", "isLastAttempt", "input", "signal", "step"] satisfies (keyof RunningJob)[];
+const RESERVED: (keyof RunningJob)[] = ["task", "id", "attempt", "isLastAttempt", "input", "tags", "signal", "step"];

@@ -5,6 +5,7 @@ import type { Client } from "../client/index.js";
 import type { JobFilter } from "../client/jobs.js";
 import { ForbiddenError } from "../errors.js";
 import { isTransient } from "../request.js";
+import { readTags, TAGS_HEADER } from "../tags.js";
 import type { Job, JobMessage } from "../views.js";
 import { findPacked, validate } from "./input.js";
 import { JobHandle } from "./job.js";
@@ -18,6 +19,9 @@ import { isTopicMissing } from "./topic.js";
 export interface ListedJob<Input = unknown, Result = unknown> extends JobHandle<Result> {
   /** The job's status when it was listed, with the `message` that holds its key and its input as JSON. */
   readonly view: Job;
+  /** The name of its task. */
+  readonly task: string;
+  readonly tags: readonly string[];
   /** The input, as the function gets it. */
   readonly input?: Input;
   /** Why `input` is absent. */
@@ -31,14 +35,20 @@ export async function* listTaskJobs(
 ): AsyncGenerator<ListedJob, void> {
   try {
     for await (const view of client.listJobs(task.name, state, { group: GROUP, includeMessages: true })) {
-      if (!Object.hasOwn(view, "id"))
-        throw new ForbiddenError(`listing the jobs of ${task.name} needs the grant \`read\``);
-      yield Object.assign(new JobHandle(client, view.id, task.codec), { view }, await inputOf(task, view));
+      yield await listed(client, task, view);
     }
   } catch (error) {
     // A task has no topic until its first job or worker.
     if (!isTopicMissing(error)) throw error;
   }
+}
+
+export async function listed(client: Client, task: Decoder, view: Job): Promise<ListedJob> {
+  if (!Object.hasOwn(view, "id")) throw new ForbiddenError(`listing the jobs of ${task.name} needs the grant \`read\``);
+
+  const tags = readTags(view.message?.headers?.find(({ name }) => name === TAGS_HEADER)?.value);
+  const details = { view, task: task.name, tags, ...(await inputOf(task, view)) };
+  return Object.assign(new JobHandle(client, view.id, task.codec), details);
 }
 
 /** The inputs of the jobs that are pending, delayed or retrying, in the order in which they were stored. */
@@ -69,9 +79,10 @@ function bytesOf({ value_base64 }: JobMessage): Buffer {
   return Buffer.from(value_base64, "base64");
 }
 
+type Decoder = Pick<Definition, "name" | "schema" | "codec">;
 type Decoded = Pick<ListedJob, "input" | "inputError">;
 
-async function inputOf(task: Definition, { message }: Job): Promise<Decoded> {
+async function inputOf(task: Decoder, { message }: Job): Promise<Decoded> {
   if (!message) return { inputError: "the message is unavailable" };
   return decodeInput(task, bytesOf(message), message).catch((error: unknown) => {
     if (isTransient(error)) throw error;
@@ -83,7 +94,7 @@ async function inputOf(task: Definition, { message }: Job): Promise<Decoded> {
  * It throws only if the store has failed or is absent. A job from another version of the application must not hide the
  * others.
  */
-export async function decodeInput(task: Definition, value: Uint8Array, owner: Owner): Promise<Decoded> {
+export async function decodeInput(task: Decoder, value: Uint8Array, owner: Owner): Promise<Decoded> {
   const packed = findPacked(value);
   let text;
   try {

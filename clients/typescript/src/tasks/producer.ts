@@ -13,6 +13,7 @@ import { encodeRow, insertPrepared } from "../outbox.js";
 import { BATCH_BYTES_MAX } from "../request.js";
 import { currentAttempt } from "../runner/attempt.js";
 import { delayUntil, FollowUps, type Target } from "../runner/follow-ups.js";
+import { checkTags, inheritTags, TAGS_HEADER } from "../tags.js";
 import type { Topic } from "../views.js";
 import { encodeInput } from "./input.js";
 import { JobHandle } from "./job.js";
@@ -33,7 +34,7 @@ export interface Child {
   /** Whether one of its jobs blocks or supersedes another with the same key. */
   readonly hasExclusiveKeys: boolean;
   /** Calls its function directly. */
-  call(input: unknown, provided: unknown): Promise<unknown>;
+  call(input: unknown, provided: unknown, tags?: readonly string[]): Promise<unknown>;
 }
 
 export const children = shared("children", () => new WeakMap<object, Child>());
@@ -162,12 +163,13 @@ export class Producer {
       throw caller.steps.refuse(`${problem}; use step.start`);
     }
     this.checkNodes(client, attempt.urls);
+    const tags = inheritTags(name, attempt.message.tags, options.tags);
 
     attempt.followUps ??= new FollowUps();
     const target: Target = { name, reopen: () => this.#open(client), put: (uploads) => this.#put(client, uploads) };
     await attempt.followUps.add(target, async () => {
       const { payload } = await encodeInput(name, schema, input);
-      const jobOptions = this.#jobOptions(options, payload);
+      const jobOptions = this.#jobOptions({ ...options, tags }, payload);
       // In an outage, a request would keep the function from finishing. The commit creates a missing topic.
       if (jobOptions.priority) this.#checkPriority(client, await this.#topicOf(client), jobOptions);
 
@@ -178,14 +180,16 @@ export class Producer {
   }
 
   /** Adds the key, the delay and the headers that the task implies. */
-  #jobOptions({ uniqueKey, ...given }: EnqueueOptions, payload: unknown): JobOptions {
+  #jobOptions({ uniqueKey, tags, ...given }: EnqueueOptions, payload: unknown): JobOptions {
     const { name, options } = this.#task;
     const problem = this.missingKey(given);
     if (problem) throw new TypeError(problem);
 
     const key = isUnique(options) ? (uniqueKey ?? deriveKey(name, payload)) : given.key;
-    if (!key) return given;
-    return { ...given, key, delayMs: given.delayMs ?? options.debounceMs, headers: headersOf(name, options) };
+    const tagged = tags?.length ? { [TAGS_HEADER]: JSON.stringify(checkTags(tags)) } : undefined;
+    if (!key) return tagged ? { ...given, headers: tagged } : given;
+    const headers = { ...headersOf(name, options), ...tagged };
+    return { ...given, key, delayMs: given.delayMs ?? options.debounceMs, headers };
   }
 
   /** Checks jobs that are sent at once, and returns the options of their messages. */
@@ -220,6 +224,7 @@ export class Producer {
       throw new TypeError(`the debounceMs of ${this.#task.name} delays each job, so omit delayMs and runAt`);
     }
     checkKeys(this.#task, options);
+    checkTags(options.tags ?? []);
 
     if (key !== undefined && fair === false && !ordered && !this.#hasWarnedOfKey) {
       this.#hasWarnedOfKey = true;
@@ -308,11 +313,12 @@ const ENQUEUE_OPTIONS = [
   "delayMs",
   "key",
   "uniqueKey",
+  "tags",
   "priority",
   "ttlMs",
   "idempotencyKey",
   "immediate",
 ] as const;
-const OUTBOX_OPTIONS = ["connection", "table", "runAt", "delayMs", "key", "uniqueKey", "priority"] as const;
+const OUTBOX_OPTIONS = ["connection", "table", "runAt", "delayMs", "key", "uniqueKey", "tags", "priority"] as const;
 /** Also those of a follow-up. */
-export const CHILD_OPTIONS = ["runAt", "delayMs", "key", "uniqueKey", "priority", "ttlMs"] as const;
+export const CHILD_OPTIONS = ["runAt", "delayMs", "key", "uniqueKey", "tags", "priority", "ttlMs"] as const;

@@ -24,6 +24,8 @@ export interface Context {
   readonly id: string;
   /** 1 in the first attempt, and again once a new `step.run` has succeeded. */
   readonly attempt: number;
+  /** Those of its enqueue, and those that it has inherited. */
+  readonly tags: readonly string[];
   /** Aborts after `timeoutMs`, after a cancel, when the lease is lost, or when a stopping worker's grace period ends. */
   readonly signal: AbortSignal;
 }
@@ -50,6 +52,8 @@ export interface EnqueueOptions extends Omit<PublishOptions, "headers"> {
    * The job supersedes the waiting ones with this key, whatever their input.
    */
   uniqueKey?: string;
+  /** Up to 10 strings of 128 bytes, by which `App.jobs` finds the job. Its children and follow-ups inherit them. */
+  tags?: readonly string[];
   /** Higher ones run first; from 0, the default, to the task's `maxPriority`. */
   priority?: number;
   /** Sends the job even while the middleware of a running job has a transaction open, whose rollback leaves it. */
@@ -132,7 +136,8 @@ export function createTask(
     get client() {
       return app.client;
     },
-    call: (input, provided) => callDirectly(definition, registry, new DirectCall(app.client, codec, provided), input),
+    call: (input, provided, tags = []) =>
+      callDirectly(definition, registry, new DirectCall(app.client, codec, provided, tags), input),
   };
 
   async function call(input: unknown): Promise<unknown> {
@@ -180,12 +185,12 @@ export function createTask(
 
 async function callDirectly(task: Definition, registry: Registry, host: DirectCall, input: unknown): Promise<unknown> {
   const { name, schema, handler } = task;
-  const { provided } = host;
+  const { provided, tags } = host;
   const { payload, output } = await encodeInput(name, schema, input);
 
   const { signal } = new AbortController();
   const step = new Steps(host);
-  const job = { task: name, id: "", attempt: 1, isLastAttempt: false, input: payload, signal, step };
+  const job = { task: name, id: "", attempt: 1, isLastAttempt: false, input: payload, tags, signal, step };
   host.job = job;
   host.functions = [handler];
   // `Array.map` passes an index.

@@ -11,6 +11,7 @@ from .._database import outbox
 from .._durations import milliseconds
 from .._operations import Operation
 from .._retry import encode_json
+from .._tags import tag_headers
 from ..client import Client
 from ..message import Outgoing, encode_batch
 from ._definition import Definition
@@ -83,12 +84,14 @@ class FollowUps:
 
 
 def publish_options(given: Mapping[str, Any]) -> dict[str, Any]:
-    """The options of a job, with a delay from now in place of `run_at`."""
+    """The options of a job, with a delay from now in place of `run_at`, and a header in place of `tags`."""
     options = dict(given)
     options.pop("database", None)
     options.pop("immediate", None)
     if run_at := options.pop("run_at", None):
         options["delay"] = _delay(run_at)
+    if tags := options.pop("tags", None):
+        options["headers"] = {**options.get("headers", {}), **tag_headers(tags)}
     return options
 
 

@@ -8,7 +8,9 @@ from typing import Any
 
 from .. import views
 from .._operations import Operation, blocking
+from .._tags import read_tags
 from ..errors import ForbiddenError, NotFoundError, Reject
+from ..message import decode_headers
 from ._codec import Codec
 from ._definition import Definition
 from ._failure import summarize
@@ -31,17 +33,20 @@ UNSEEN_CAUSES = {
 class ListedJob[R](Job[R]):
     """A job with its arguments."""
 
-    def __init__(self, view: views.Job, registry: Registry, codec: Codec, payload: Payload) -> None:
+    def __init__(self, view: views.Job, registry: Registry, codec: Codec | None, payload: Payload) -> None:
         if "id" not in view:
             raise ForbiddenError(f"listing the jobs of {view['topic']} needs the grant `read`")
         super().__init__(view["id"], registry)
         self.view = view
         """The job's status when it was listed, with the `message` that holds its key and its arguments as JSON."""
+        self.task = view["topic"]
+        """The name of its task."""
+        self.tags = read_tags(decode_headers(view.get("message", {})))
         self._payload = payload
 
         arguments, arguments_error = _decode(codec, payload)
         self.arguments = arguments
-        """The arguments by name, as the function gets them, but without defaults."""
+        """The arguments by name, as the function gets them, but without defaults. JSON if the task is not imported."""
         self.arguments_error = arguments_error
         """Why `arguments` is `None`."""
 
@@ -49,10 +54,13 @@ class ListedJob[R](Job[R]):
 class DeadJob(Job[Any]):
     """A job that has failed for good, as an `on_dead` handler gets it. It stays dead unless `retry` is called."""
 
-    def __init__(self, task: Definition, dead_letter: Mapping[str, Any], payload: Payload, registry: Registry) -> None:
+    def __init__(
+        self, task: Definition, dead_letter: Mapping[str, Any], payload: Payload, tags: list[str], registry: Registry
+    ) -> None:
         super().__init__(dead_letter["job_id"], registry)
         self.task = task.name
         """The name of its task."""
+        self.tags = tags
         self.attempts: int = dead_letter["attempts"]
         self.reason: str = dead_letter["reason"]
         """`nacked`, `rejected`, `lease_expired`, `consumer_lost`, `ttl` or `overflow`."""
@@ -66,7 +74,7 @@ class DeadJob(Job[Any]):
         """Why `arguments` is `None`."""
 
 
-def listed[R](view: views.Job, registry: Registry, codec: Codec) -> Operation[ListedJob[R]]:
+def listed[R](view: views.Job, registry: Registry, codec: Codec | None) -> Operation[ListedJob[R]]:
     if "message" not in view:
         return ListedJob(view, registry, codec, "the message is unavailable")
 
@@ -99,12 +107,15 @@ def allow_missing_topic() -> Iterator[None]:
             raise
 
 
-def _decode(codec: Codec, payload: Payload) -> tuple[dict[str, Any] | None, str | None]:
+def _decode(codec: Codec | None, payload: Payload) -> tuple[dict[str, Any] | None, str | None]:
     """Returns the arguments or the error, because a job from another version of the application must not be hidden."""
     if isinstance(payload, str):
         return None, payload
     try:
-        return codec.decode_arguments(json.loads(payload)), None
+        arguments = json.loads(payload)
+        if codec:
+            return codec.decode_arguments(arguments), None
+        return (arguments, None) if isinstance(arguments, dict) else (None, "the payload is not a JSON object")
     except (TypeError, ValueError, RecursionError) as error:
         return None, str(error)
     except Exception as error:

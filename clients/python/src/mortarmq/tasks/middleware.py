@@ -3,7 +3,7 @@
 import inspect
 from collections.abc import AsyncIterator, Callable, Iterator, Mapping
 from contextlib import AsyncExitStack, ExitStack, asynccontextmanager, contextmanager
-from dataclasses import FrozenInstanceError, dataclass
+from dataclasses import FrozenInstanceError, dataclass, field
 from typing import TYPE_CHECKING, Any, cast
 
 from .._handlers.checks import check_callable
@@ -22,6 +22,7 @@ class RunningJob:
     """Whether the job is dead if this attempt fails. Like `attempt`, it starts again when a step succeeds."""
     arguments: Mapping[str, Any]
     """The arguments by name, as the JSON that was sent. Empty if the message is not a JSON object."""
+    tags: list[str] = field(default_factory=list)
 
 
 def provide[T](middleware: Callable[[RunningJob], Iterator[T] | AsyncIterator[T]]) -> T:

@@ -13,6 +13,7 @@ from .._dispatcher.protocol import GROUP
 from .._durations import Duration, seconds
 from .._handlers.checks import is_in_idempotent_call
 from .._operations import Operation
+from .._tags import Tags, check_tags, inherit_tags
 from ..errors import Reject
 from ..message import Outgoing, check_str, log
 from . import _django
@@ -114,7 +115,8 @@ class Enqueuer(Generic[P, R]):  # noqa: UP046
 
         Raises:
             TypeError: An argument does not match the function's signature or annotations.
-            ValueError: The job has too many follow-ups or one of another task, or this task's app has other nodes.
+            ValueError: The job has too many follow-ups or one of another task, this task's app has other nodes, or
+                the tags are too many with those of the job.
             RuntimeError: No job is running here, or its function is idempotent.
             Reject: This is inside `step.run`.
         """
@@ -134,7 +136,9 @@ class Enqueuer(Generic[P, R]):  # noqa: UP046
             raise step.steps.refuse(Reject(f"{task.name}: {problem}"))
 
         payload = task.codec.encode_arguments(args, kwargs)
-        execution.follow_ups.add(self._registry.client, task, payload, _job_options(task, self._options, payload))
+        tags = inherit_tags(task.name, execution.message.tags, self._options.get("tags", ()))
+        options = _job_options(task, {**self._options, "tags": tags}, payload)
+        execution.follow_ups.add(self._registry.client, task, payload, options)
 
     @overload
     def options(
@@ -144,6 +148,7 @@ class Enqueuer(Generic[P, R]):  # noqa: UP046
         delay: Duration | None = None,
         key: str | None = None,
         unique_key: str | None = None,
+        tags: Tags | None = None,
         priority: int | None = None,
         ttl: Duration | None = None,
         idempotency_key: str | None = None,
@@ -161,6 +166,7 @@ class Enqueuer(Generic[P, R]):  # noqa: UP046
         delay: Duration | None = None,
         key: str | None = None,
         unique_key: str | None = None,
+        tags: Tags | None = None,
         priority: int | None = None,
     ) -> OutboxEnqueuer[P]: ...
 
@@ -171,6 +177,7 @@ class Enqueuer(Generic[P, R]):  # noqa: UP046
         delay: Duration | None = None,
         key: str | None = None,
         unique_key: str | None = None,
+        tags: Tags | None = None,
         priority: int | None = None,
         ttl: Duration | None = None,
         idempotency_key: str | None = None,
@@ -187,6 +194,8 @@ class Enqueuer(Generic[P, R]):  # noqa: UP046
             key: Usually the tenant: keys take turns, and `ordered` and the limits per key apply to each.
             unique_key: Takes the place of `key` if the task has `unique` or `debounce`. The job supersedes the waiting
                 ones with this key, whatever their arguments.
+            tags: Up to 10 strings of 128 bytes, by which `App.jobs` finds the job. Its children and follow-ups inherit
+                them.
             priority: From 0 to the task's `max_priority`. Higher ones run first among the jobs of this task.
             ttl: Seconds from the enqueue after which the job is dropped if it has not started.
             idempotency_key: A repeat of this key returns the first job, by default for 5 minutes.
@@ -200,6 +209,7 @@ class Enqueuer(Generic[P, R]):  # noqa: UP046
             "run_at": run_at,
             "delay": delay,
             "key": _given_key(self._definition, key, unique_key),
+            "tags": None if tags is None else check_tags(tags),
             "priority": priority,
             "ttl": ttl,
             "idempotency_key": idempotency_key,

@@ -9,12 +9,14 @@ import { Reject } from "../../errors.js";
 import { Publish } from "../../message.js";
 import { summarize } from "../../runner/failure.js";
 import { storable } from "../../runner/settlement.js";
+import { inheritTags } from "../../tags.js";
 import type { Job } from "../../views.js";
 import { errorOf, JobHandle } from "../job.js";
 import { blankJob, readStatuses } from "../statuses.js";
 import { wrap, type Codec } from "../store/codec.js";
 import type { RunningJob } from "../task.js";
 import type { Host, Signal, Start } from "./host.js";
+import { Refusal } from "./refusal.js";
 import { NOTHING_SAVED, type Read } from "./saved/index.js";
 import type { Save } from "./saved/pending.js";
 
@@ -30,16 +32,19 @@ export class DirectCall implements Host {
   readonly owner = {};
   /** The values of middleware, which the children get too. */
   readonly provided: unknown;
+  /** Only a child has any. */
+  readonly tags: readonly string[];
   readonly #client: Client;
   readonly #children = new Map<string, InlineJob>();
   readonly #signals = suppliedSignals.getStore();
   /** The step that has used each signal. */
   readonly #users = new Map<string, string>();
 
-  constructor(client: Client, codec: Codec, provided: unknown) {
+  constructor(client: Client, codec: Codec, provided: unknown, tags: readonly string[]) {
     this.codec = codec.inMemory();
     this.#client = client;
     this.provided = provided;
+    this.tags = tags;
   }
 
   persist<T>(_action: string, request: () => Promise<T>): Promise<T> {
@@ -70,10 +75,13 @@ export class DirectCall implements Host {
   async start({ child, inputs, options }: Start): Promise<string[]> {
     // An invalid input fails the parent, as it does in a job.
     await child.producer.encodeMany(inputs, options);
+    const tags = inheritTags(child.name, this.tags, options.tags, Refusal);
 
     const ids = [];
     for (const input of inputs) {
-      const end = await child.call(input, this.provided).then((result) => successOf(result, child.codec), deathOf);
+      const end = await child
+        .call(input, this.provided, tags)
+        .then((result) => successOf(result, child.codec), deathOf);
       const id = `inline-${this.#children.size + 1}`;
       this.#children.set(id, new InlineJob(this.#client, { ...blankJob(id), topic: child.name, attempts: 1, ...end }));
       ids.push(id);

@@ -8,6 +8,7 @@ import { encodeBatch, type Outgoing } from "../../message.js";
 import { BATCH_BYTES_MAX, path, send, type Request } from "../../request.js";
 import { currentAttempt, type Attempt } from "../../runner/attempt.js";
 import { StepRequests } from "../../runner/step-requests.js";
+import { inheritTags } from "../../tags.js";
 import type { Job } from "../../views.js";
 import { JobHandle, type Progress } from "../job.js";
 import type { Encoded } from "../producer.js";
@@ -181,7 +182,8 @@ export class LeasedJob implements Host {
     producer.checkNodes(client, urls);
     const missingKey = producer.missingKey(options);
     if (missingKey) throw new Refusal(missingKey);
-    const encoded = await producer.encodeMany(inputs, options, child.hasExclusiveKeys ? undefined : message.key);
+    const tagged = { ...options, tags: inheritTags(child.name, message.tags, options.tags, Refusal) };
+    const encoded = await producer.encodeMany(inputs, tagged, child.hasExclusiveKeys ? undefined : message.key);
 
     const ancestors = message.headers[ANCESTORS]?.split(",") ?? [];
     if (task.hasExclusiveKeys && message.key) ancestors.push(ancestorOf(fields.topic, message.key));

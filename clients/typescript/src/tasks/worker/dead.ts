@@ -18,6 +18,7 @@ import type { Context, Definition, RunningJob } from "../task.js";
 export interface DeadJob<Input = unknown, Result = unknown> extends JobHandle<Result> {
   /** The name of its task. */
   readonly task: string;
+  readonly tags: readonly string[];
   /** The input, as the task's function gets it. */
   readonly input?: Input;
   /** Why `input` is absent. */
@@ -60,7 +61,7 @@ export function deadLetterWork(client: Client, registry: Registry, task: Definit
 
     const persistence = { attempt, nodes: nodesOf(client), log, signal: attempt.signal };
     const input = await persist(persistence, "read its input", () => decodeInput(task, message.value, message));
-    const details = { task: task.name, ...input, attempts, reason, error };
+    const details = { task: task.name, tags: message.tags, ...input, attempts, reason, error };
     const job = Object.assign(new JobHandle(client, id, task.codec), details);
     await callAll(registry.deadHandlersOf(task), job, attempt);
   }
@@ -69,7 +70,8 @@ export function deadLetterWork(client: Client, registry: Registry, task: Definit
 
 /** One handler that fails must not keep the others from running. `Reject` counts only if none needs a retry. */
 async function callAll(handlers: DeadHandler[], job: DeadJob, attempt: Attempt): Promise<void> {
-  const context = { id: job.id, attempt: attempt.fields.attempt, signal: attempt.signal, step: attempt.steps };
+  const { id, tags } = job;
+  const context = { id, tags, attempt: attempt.fields.attempt, signal: attempt.signal, step: attempt.steps };
   const errors = [];
   for (const handler of handlers) {
     context.signal.throwIfAborted();

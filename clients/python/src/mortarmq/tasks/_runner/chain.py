@@ -130,7 +130,8 @@ def running_job(execution: Execution) -> RunningJob:
 
     task, job_id = identify(execution.fields)
     is_last_attempt = bool(execution.fields.get("last_attempt"))
+    arguments = payload if isinstance(payload, dict) else {}
     execution.running_job = RunningJob(
-        task, job_id, execution.message.attempt, is_last_attempt, payload if isinstance(payload, dict) else {}
+        task, job_id, execution.message.attempt, is_last_attempt, arguments, execution.message.tags
     )
     return execution.running_job

@@ -26,6 +26,7 @@ from ..._dispatcher.protocol import (
 )
 from ..._fork import ExitInChild
 from ..._handlers.checks import check_not_postponed, find_mistake
+from ..._tags import tag_headers
 from ...client import Client
 from ...errors import LeaseLostError
 from ...message import Delivery, Publish, decode_delivery, handled
@@ -340,6 +341,8 @@ class Execution:
 
 
 current_execution: ContextVar[Execution | None] = ContextVar("mortarmq_execution", default=None)
+inline_tags: ContextVar[Sequence[str]] = ContextVar("mortarmq_inline_tags", default=())
+"""Those of the running child of a direct call."""
 logged_error: ContextVar[BaseException | None] = ContextVar("mortarmq_logged_error", default=None)
 """The error of this attempt, if a framework logs its traceback when it announces the death."""
 
@@ -350,7 +353,7 @@ def current_programs() -> Programs | None:
 
 
 def current_job() -> Delivery:
-    """The running job, with its `id` and `attempt`. `lease_lost` and `check_lease()` say whether it must stop.
+    """The running job, with its `id`, `attempt` and `tags`. `lease_lost` and `check_lease()` say whether it must stop.
 
     In a task that was called directly, or a thread that has outlived its job, this is a stand-in: a first attempt
     whose `id` is `None`.
@@ -359,4 +362,4 @@ def current_job() -> Delivery:
     if execution and execution.message is message and execution.has_ended:
         # The thread may now work for another job. If it still works for a stopped one, it must learn of that.
         return Delivery(b"{}", lease_lost=execution.message.lease_lost)
-    return message if isinstance(message, Delivery) else Delivery(b"{}")
+    return message if isinstance(message, Delivery) else Delivery(b"{}", headers=tag_headers(inline_tags.get()))

@@ -16,6 +16,7 @@ from ...errors import Reject
 from ...message import Publish
 from .._definition import Definition
 from .._registry import Registry
+from .._steps.attempt import AttemptSteps
 from .._storage import packed_in
 from .._waiting import on_thread, run_async
 from ..listing import UNSEEN_CAUSES, DeadJob
@@ -45,12 +46,16 @@ class TaskRoutine:
         self._check_project(execution)
         if packed := packed_in(execution.message.value):
             execution.message.value = read_own(execution, packed)
+        if _may_have_stored_steps(execution):
+            _preload_steps(execution)
         return self._chain.call(execution)
 
     async def call_async(self, execution: Execution) -> object:
         self._check_project(execution)
         if packed := packed_in(execution.message.value):
             execution.message.value = await _on_own_thread(functools.partial(read_own, execution, packed))
+        if _may_have_stored_steps(execution):
+            await _on_own_thread(functools.partial(_preload_steps, execution))
         return await self._chain.call_async(execution)
 
     def encode_result(self, result: object) -> object:
@@ -131,7 +136,8 @@ class _DeadHandler:
     ) -> None:
         def invoke(execution: Execution, provided: Mapping[str, object]) -> object:
             payload = execution.arguments_error or execution.message.value
-            return function(DeadJob(task, execution.fields["dead_letter"], payload, registry), **provided)
+            job = DeadJob(task, execution.fields["dead_letter"], payload, execution.message.tags, registry)
+            return function(job, **provided)
 
         self.is_async = inspect.iscoroutinefunction(function)
         self.chain = Chain(invoke, tracing, provided_parameters(function))
@@ -165,6 +171,15 @@ def tracing_middleware(client: Client) -> list[Middleware]:
             yield
 
     return [Middleware(trace)]
+
+
+def _may_have_stored_steps(execution: Execution) -> bool:
+    return execution.host.storage.store is not None and execution.message.cause != "first"
+
+
+def _preload_steps(execution: Execution) -> None:
+    steps = execution.steps = AttemptSteps(execution)
+    steps.values.preload()
 
 
 async def _on_own_thread[T](function: Callable[[], T]) -> T:

@@ -12,10 +12,11 @@ from .. import _waiting
 from .._definition import Definition
 from .._failure import summarize
 from .._registry import Registry
-from .._runner.execution import current_execution
+from .._runner.execution import current_execution, inline_tags
 from ..job import Job, JobFailedError, ResultUnavailableError
 from .base import Payload, Steps, signal_timeout, used_signal
 from .branches import current_branch, own_branch
+from .lineage import child_tags
 from .open_step import Ending, OpenStep, Round
 from .outcomes import failure, result_of
 from .saved import Values
@@ -71,7 +72,8 @@ class InlineSteps(Steps):
     def start(
         self, name: str, task: Enqueuer[..., Any], payloads: Sequence[Payload], digest: str | None
     ) -> list[Job[Any]]:
-        return [self._run_child(task, payload) for payload in payloads]
+        with inline_tags.set(child_tags(inline_tags.get(), task)):
+            return [self._run_child(task, payload) for payload in payloads]
 
     async def wait(self, step: OpenStep, jobs: Sequence[Job[Any]], timeout_ms: int | None) -> list[object]:
         self.order.stop_replaying(step)

@@ -1,9 +1,10 @@
-"""What a child inherits: the id and key of its parent, and the keys that its ancestors hold until they end."""
+"""What a child inherits: the id, key and tags of its parent, and the keys that its ancestors hold until they end."""
 
 import hashlib
 from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING, Any
 
+from ..._tags import inherit_tags
 from ...errors import Reject
 from .._runner.execution import Execution
 
@@ -25,6 +26,7 @@ def child_options(
     if problem := child.missing_key(options.get("key")):
         raise Reject(problem)
 
+    options["tags"] = child_tags(job.tags, task)
     held = [it for it in job.headers.get(_ANCESTORS, "").split(",") if it]
     if job.key and parent.routine.holds_key:
         held.append(_digest(job.topic, job.key))
@@ -40,6 +42,13 @@ def child_options(
         problem = f"the step {step!r} starts a job with the key of its ancestor, which would wait for it"
         raise Reject(f"{child.name}: {problem}; give the child another key")
     return options
+
+
+def child_tags(inherited: Sequence[str], task: Enqueuer[..., Any]) -> list[str]:
+    try:
+        return inherit_tags(task.name, inherited, task._options.get("tags", ()))
+    except ValueError as error:
+        raise Reject(str(error)) from None
 
 
 def _digest(topic: str, key: str) -> str:
