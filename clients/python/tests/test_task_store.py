@@ -354,7 +354,8 @@ def test_a_signal_after_the_end_stores_nothing(app, tmp_path, end):
 
 
 @pytest.mark.parametrize("first", ["run", "wait"])
-def test_a_slow_store_does_not_change_the_winner_of_a_race(create, store, first):
+def test_a_slow_store_does_not_change_the_winner_of_a_race(create, store, first, monkeypatch):
+    monkeypatch.setattr("mortarmq.tasks._steps.saved._PRELOAD_NAMES_MAX", 0)
     app, winners = create(inline_bytes=500), []
     large = app.task(lambda: "x" * 1000, name="large")
     child = large.enqueue()
@@ -375,6 +376,30 @@ def test_a_slow_store_does_not_change_the_winner_of_a_race(create, store, first)
     store.get = lambda path: time.sleep(3) or get(path)
     app.drain(skip_delays=True)
     assert winners == [0, 0]
+
+
+@pytest.mark.parametrize("fails_once", [False, True])
+def test_a_slow_store_does_not_let_a_timer_beat_a_saved_step(create, store, fails_once):
+    app, lengths, failures = create(inline_bytes=500), [], [ConnectionError()] * fails_once
+
+    def get(path, get=store.get):
+        if failures:
+            raise failures.pop()
+        time.sleep(1.5)
+        return get(path)
+
+    @app.task
+    async def job() -> None:
+        for name in "ab":
+            with suppress(TimeoutError):
+                lengths.append(len(await asyncio.wait_for(step.arun(name, asyncio.sleep, 0, "x" * 1000), 1)))
+        await step.asleep("nap", 1000)
+
+    job.enqueue()
+    app.drain()
+    store.get = get
+    app.drain(skip_delays=True)
+    assert lengths == [1000] * 4
 
 
 @pytest.mark.parametrize("method", ["get", "put"])

@@ -392,11 +392,15 @@ test("a directory store keeps whole files inside its directory", async (t) => {
   assert.equal(readFileSync(join(root, "../../outside"), "utf8"), "kept");
 });
 
+/** Makes a resume read each value only when it needs it. */
+const outgrowPreload = (step) => Promise.all(Array.from({ length: 1001 }, (_, at) => step.run(`${at}`, () => {})));
+
 test("a slow store does not change the winner of a race against a timer", async () => {
   let delayMs = 0;
   const { app } = newApp({ inlineBytes: 500, before: () => sleep(delayMs) });
   const winners = [];
   const task = app.task("task", async (_input, { step }) => {
+    await outgrowPreload(step);
     const slow = step.run("slow", () => sleep(600, "slow"));
     await step.run("large", () => "x".repeat(1000));
     winners.push(await Promise.race([slow, sleep(50, "timer")]));
@@ -416,6 +420,7 @@ test("a slow load of a cursor does not change the winner of a race against a tim
   const { app } = newApp({ inlineBytes: 500, before: () => sleep(delayMs) });
   const winners = [];
   const task = app.task("task", async (_input, { step }) => {
+    await outgrowPreload(step);
     const slow = step.run("slow", () => sleep(600, "slow"));
     await step.load("cursor");
     winners.push(await Promise.race([slow, sleep(50, "timer")]));
@@ -429,4 +434,21 @@ test("a slow load of a cursor does not change the winner of a race against a tim
   delayMs = 2500;
   await app.drain({ skipDelays: true });
   assert.deepEqual(winners, ["timer", "timer"]);
+});
+
+test("a slow store does not let a timer beat a saved step", async () => {
+  let delayMs = 0;
+  const { app } = newApp({ inlineBytes: 500, before: () => sleep(delayMs) });
+  const lengths = [];
+  const task = app.task("task", async (_input, { step }) => {
+    for (const name of "ab") {
+      lengths.push((await Promise.race([step.run(name, () => "x".repeat(1000)), sleep(1000, "")])).length);
+    }
+    await step.sleep("nap", HOUR_MS);
+  });
+  await task.enqueue();
+  await app.drain();
+  delayMs = 1500;
+  await app.drain({ skipDelays: true });
+  assert.deepEqual(lengths, [1000, 1000, 1000, 1000]);
 });

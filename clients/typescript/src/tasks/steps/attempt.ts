@@ -224,6 +224,11 @@ export class Steps implements Step {
     };
   }
 
+  /** Call it before the function. See `SavedValues.preload`. */
+  preload(): Promise<void> {
+    return this.#saved.preload();
+  }
+
   /** Makes the job dead, and returns the error to throw. */
   refuse(problem: string): unknown {
     return this.#run.fail(new Refusal(problem));

@@ -258,6 +258,10 @@ function workOf(client: Client, { middleware }: Registry, task: Definition, log:
       attempt.inputText = await codec.read(packed, attempt.message);
     });
   }
+  async function loadWithSteps(attempt: Attempt): Promise<void> {
+    await loadInput(attempt);
+    if (attempt.fields.cause !== "first") await attempt.steps.preload();
+  }
   function call(attempt: Attempt): unknown {
     const { job } = attempt;
     const payload = attempt.parseInput();
@@ -271,7 +275,7 @@ function workOf(client: Client, { middleware }: Registry, task: Definition, log:
     codec,
     middleware,
     functions,
-    loadInput,
+    loadInput: codec.hasStore ? loadWithSteps : loadInput,
     call,
   };
 }

@@ -113,6 +113,8 @@ class Order:
     def begin(self, step: OpenStep) -> bool:
         """Returns whether it has put something that must be durable before the step acts."""
         with self._lock:
+            if not self._last_begun:
+                self._started_at = time.monotonic()
             has_put = self._overtake(step)
             step.has_begun_beside_others = bool(self._open)
             if self._open:

@@ -40,6 +40,8 @@ _READ_BYTES = 4096
 """The cost that is assumed for a read by name."""
 _READ_PAGE_BYTES = 8 << 20
 """A response has at most 20 MiB."""
+_PRELOAD_NAMES_MAX = 1000
+"""A larger job probably has a cursor, and its resume needs few of its values."""
 _EXTRA_BYTES_MAX = 16 << 10
 """A quarter of the room around a value. A record has two such fields, and its order."""
 _PROGRESS_INTERVAL = 1.0
@@ -159,6 +161,16 @@ class SavedValues(Values):
                 self._fetch(name)
         return super().get(name)
 
+    def preload(self) -> None:
+        """Precedes the function, whose timers could otherwise beat a saved step that waits for the store."""
+        # The first step gets this refusal too, and a job without steps does not need its history.
+        with suppress(Reject), self._request_lock:
+            self._fetch_newest()
+            if self._count <= _PRELOAD_NAMES_MAX and self._size <= _READ_PAGE_BYTES:
+                if not self._has_all:
+                    self._read_all()
+                self.stored.finish_prefetch()
+
     def get_page(self, name: str) -> Any:
         return self.stored.unpack_value(self._read(name=name)["values"][name])
 
@@ -272,20 +284,22 @@ class SavedValues(Values):
     def _is_dropped(self, name: str) -> bool:
         return name.startswith(tuple(self._dropped))
 
+    def _fetch_newest(self) -> None:
+        newest = self._read(max_bytes=_FIRST_READ_BYTES)
+        with self._lock:
+            self._count, self._size = newest["names"], newest["bytes"]
+            # The output that this run has saved would count twice.
+            self._output.earlier_bytes = 0 if self._output.confirmed else newest.get("output_bytes", 0)
+            self._add(newest["values"])
+            self._unreached = {it for it in newest["values"] if not NO_STEP.fullmatch(it)}
+            if newest["partial"] and not self._unreached:
+                self._unreached = {"$unread"}
+            self._has_newest, self._has_all = True, not newest["partial"]
+
     def _fetch(self, name: str) -> None:
         """Asks by name until that has cost as much as reading everything, so it is at worst twice as expensive."""
         if not self._has_newest:
-            newest = self._read(max_bytes=_FIRST_READ_BYTES)
-            with self._lock:
-                self._count, self._size = newest["names"], newest["bytes"]
-                # The output that this run has saved would count twice.
-                self._output.earlier_bytes = 0 if self._output.confirmed else newest.get("output_bytes", 0)
-                self._add(newest["values"])
-                self._unreached = {it for it in newest["values"] if not NO_STEP.fullmatch(it)}
-                if newest["partial"] and not self._unreached:
-                    self._unreached = {"$unread"}
-                self._has_newest, self._has_all = True, not newest["partial"]
-
+            self._fetch_newest()
         if self.is_known(name):
             return
         if (len(self._asked) + 2) * _READ_BYTES < self._size:

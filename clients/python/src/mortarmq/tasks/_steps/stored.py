@@ -5,6 +5,7 @@ import threading
 from collections import OrderedDict
 from collections.abc import Iterable
 from concurrent.futures import Future, ThreadPoolExecutor
+from contextlib import suppress
 from functools import cached_property
 from typing import Any
 
@@ -33,9 +34,10 @@ class StoredValues:
         self._write_lock = threading.Lock()
         self._wanted: OrderedDict[str, dict[str, Any]] = OrderedDict()
         """The references that are yet to be fetched ahead, by path."""
-        self._fetched: dict[str, tuple[Future[bytes], int]] = {}
-        """Each with its size."""
+        self._fetched: dict[str, tuple[Future[bytes], dict[str, Any]]] = {}
+        """Each with its reference."""
         self._fetched_bytes = 0
+        self._preloaded: dict[str, bytes] = {}
         self._is_closed = False
         self._fetch_lock = threading.Lock()
 
@@ -75,13 +77,7 @@ class StoredValues:
         return record | details
 
     def unpack_value(self, value: object) -> Any:
-        if not is_packed(value):
-            return value
-
-        path = str(value["$stored"])
-        if data := self.unwritten.get(path) or self._take_fetched(path):
-            return json.loads(data)
-        return json.loads(read_own(self._execution, value) if self._execution else self._storage.read(value))
+        return json.loads(self._read(value)) if is_packed(value) else value
 
     def prefetch(self, values: Iterable[object]) -> None:
         """Takes saved values. A resume replays one step at a time, and would otherwise wait for the store in each."""
@@ -96,6 +92,13 @@ class StoredValues:
                         self._wanted[it["$stored"]] = it
             self._fetch_more()
 
+    def finish_prefetch(self) -> None:
+        """Returns when the values that are being fetched are in memory."""
+        for path, (_, reference) in self._fetched.copy().items():
+            # Only a step that the resume reaches gets the error.
+            with suppress(Reject):
+                self._preloaded[path] = self._read(reference)
+
     def close(self) -> None:
         with self._fetch_lock:
             self._is_closed = True
@@ -106,18 +109,24 @@ class StoredValues:
     def _threads(self) -> ThreadPoolExecutor:
         return ThreadPoolExecutor(THREADS_MAX, "mortarmq")
 
+    def _read(self, packed: dict[str, Any]) -> bytes:
+        path = str(packed["$stored"])
+        if data := self.unwritten.get(path) or self._preloaded.get(path) or self._take_fetched(path):
+            return data
+        return read_own(self._execution, packed) if self._execution else self._storage.read(packed)
+
     def _fetch_more(self) -> None:
         while self._wanted and self._fetched_bytes < _PREFETCH_BYTES_MAX and not self._is_closed:
             path, reference = self._wanted.popitem(last=False)
             fetch = self._threads.submit(self._storage.read, reference, self._storage.prefix_of(self._key))
-            self._fetched[path] = fetch, reference["bytes"]
+            self._fetched[path] = fetch, reference
             self._fetched_bytes += reference["bytes"]
 
     def _take_fetched(self, path: str) -> bytes | None:
         with self._fetch_lock:
             self._wanted.pop(path, None)
-            fetch, size = self._fetched.pop(path, (None, 0))
-            self._fetched_bytes -= size
+            fetch, reference = self._fetched.pop(path, (None, {"bytes": 0}))
+            self._fetched_bytes -= reference["bytes"]
             self._fetch_more()
 
         # The step's own read repeats a fetch that has failed, and raises its error.

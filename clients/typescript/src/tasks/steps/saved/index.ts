@@ -71,6 +71,19 @@ export class SavedValues {
     else this.#learn(await this.#storage.read({ name }));
   }
 
+  /** Precedes the function, whose timers could otherwise beat a saved step that waits for the store. */
+  async preload(): Promise<void> {
+    try {
+      await this.#load();
+      if (this.#totalNames() > PRELOAD_NAMES_MAX || this.#totalBytes() > FULL_READ_BYTES) return;
+      if (this.#unread.names > 0) await this.#loadAll();
+      await this.#stored.preload();
+    } catch (error) {
+      // The first step gets this refusal too, and a job without steps does not need its history.
+      if (!(error instanceof Refusal)) throw error;
+    }
+  }
+
   async readPage(name: string): Promise<unknown> {
     const page = (await this.#storage.read({ name })).values[name];
     return isPacked(page) ? this.#stored.read(name, page) : page;
@@ -320,3 +333,5 @@ const FIRST_READ_BYTES = 2048;
 const READ_BYTES = 4096;
 /** The size of each read of everything. The broker refuses a response of more than 20 MiB. */
 const FULL_READ_BYTES = 8 * 2 ** 20;
+/** A larger job probably has a cursor, and its resume needs few of its values. */
+const PRELOAD_NAMES_MAX = 1000;

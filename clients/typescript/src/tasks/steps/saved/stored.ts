@@ -1,6 +1,15 @@
 /** The part of a step's form that may be in the app's store. The rest stays in the broker. */
 
-import { isPacked, PARALLEL_MAX, type Owner, type Codec, type Packed, type Upload } from "../../store/codec.js";
+import {
+  inParallel,
+  isPacked,
+  PARALLEL_MAX,
+  type Owner,
+  type Codec,
+  type Packed,
+  type Upload,
+} from "../../store/codec.js";
+import { Refusal } from "../refusal.js";
 import type { Form } from "./index.js";
 
 /** The store, as one job uses it. */
@@ -48,6 +57,22 @@ export class StoredValues {
     this.#unread.set(name, (this.#last = entry));
   }
 
+  /** Resolves when the recorded values are in memory, as far as they fit. */
+  preload(): Promise<void> {
+    const { codec, owner } = this.#access;
+    let bytes = 0;
+    const entries = [...this.#unread.values()].filter(({ packed }) => (bytes += sizeOf(packed)) <= AHEAD_BYTES_MAX);
+
+    return inParallel(entries, async (entry) => {
+      entry.isBegun = true;
+      entry.reading = this.#access.persist("read a stored value", () => codec.unpack(entry.packed, owner));
+      await entry.reading.catch((error: unknown) => {
+        // Only a step that the resume reaches gets it.
+        if (!(error instanceof Refusal)) throw error;
+      });
+    });
+  }
+
   /** @param upload That of the form, if it is still pending. */
   async unpack<T extends Form>(name: string, form: T, upload: Upload | undefined): Promise<T> {
     const [field, packed] = contentOf(form);
@@ -80,7 +105,7 @@ export class StoredValues {
     const { codec, owner } = this.#access;
     let bytes = 0;
     for (let entry = first, count = 1; entry && count < PARALLEL_MAX; entry = entry.next, count++) {
-      bytes += Number(entry.packed.bytes ?? 0);
+      bytes += sizeOf(entry.packed);
       if (bytes > AHEAD_BYTES_MAX) return;
       if (entry.isBegun) continue;
 
@@ -97,6 +122,10 @@ interface Entry {
   next?: Entry;
   isBegun?: true;
   reading?: Promise<unknown>;
+}
+
+function sizeOf({ bytes }: Packed): number {
+  return Number(bytes ?? 0);
 }
 
 function contentOf(form: object): [field?: string, content?: unknown] {
