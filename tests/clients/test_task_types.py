@@ -89,6 +89,12 @@ resize.options(delay=1).enqueue("image", 200)  # type: ignore[arg-type]
 resize.options(dealy=1)  # type: ignore[call-overload]
 resize.options(connection=object()).enqueue("image", 200)  # type: ignore[arg-type]
 resize.options(connection=object(), ttl=1)  # type: ignore[call-overload]
+resize.options(tags="customer:42")  # type: ignore[call-overload]
+assert_type(next(app.jobs(task=[resize, "count"], state=["dead", "done"], tags=["a"])).tags, list[str])
+assert_type(app.cancel_jobs(task=count, running=True, on_progress=lambda it: it.changed).matched, int)
+app.retry_jobs(running=True)  # type: ignore[call-arg]
+app.count_jobs(key=None)  # type: ignore[arg-type]
+app.client.count_jobs("topic", state="failed")  # type: ignore[arg-type]
 ping.enqueue(1)  # type: ignore[call-arg]
 app.task(retries=3)  # type: ignore[call-overload]
 """

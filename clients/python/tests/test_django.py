@@ -349,6 +349,13 @@ def test_producer_of_a_second_project_is_refused(tasks, configure, second, packa
     assert queues.drain() == 0
 
 
+def test_second_project_cannot_change_the_jobs(tasks, queues, second):
+    queues.drain()
+    result = tasks.echo.enqueue(1)
+    assert "belongs to a Django project" in second("other", "", {}, "app().cancel_jobs(all=True)").stderr
+    assert [job.id for job in queues.jobs(text="echo", state="pending")] == [result.id]
+
+
 def test_producer_needs_only_the_grant_produce(tasks, second):
     with Broker(tokens=[token_entry("admin", admin=[]), token_entry("web", produce=["*"])]) as broker:
         worker = {"urls": broker.url, "token": token("admin")}

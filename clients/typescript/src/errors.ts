@@ -91,7 +91,7 @@ export class ConflictError extends RefusedError {
 /** A job cannot be changed, because it is running or has ended, or cannot be retried, because it is not dead. */
 export class JobConflictError extends ConflictError {
   protected static override remedy =
-    "Only a job that waits can be rescheduled, and only a dead one retried. Canceling a running job takes `running: true`.";
+    "Only a job that waits can be rescheduled, and only a dead one retried or purged. Canceling a running job takes `running: true`.";
   readonly job: Job;
   readonly state: JobState;
 

@@ -16,7 +16,10 @@ export type { ListOptions, Position, WaitOptions } from "./client/jobs.js";
 export type { PeekOptions } from "./client/pages.js";
 export type { PauseOptions } from "./client/pause.js";
 export type { BatchOptions } from "./client/publish.js";
+export type { JobQuery } from "./client/query.js";
 export type { ScheduleOptions } from "./client/schedules.js";
+export { IncompleteSearchError } from "./client/search.js";
+export type { BulkCancelOptions, BulkOptions, BulkResult, JobCount } from "./client/search.js";
 export type { Settings } from "./client/settings.js";
 export * from "./errors.js";
 export {

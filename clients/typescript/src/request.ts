@@ -28,7 +28,7 @@ import type { Job } from "./views.js";
 export interface Request {
   method: "GET" | "POST" | "PUT" | "PATCH" | "DELETE";
   path: string;
-  query?: Record<string, string | number | undefined>;
+  query?: Record<string, string | number | readonly string[] | undefined>;
   body?: object;
   headers?: Record<string, string>;
   /** False if it must not be sent again after an attempt that may have taken effect. */
@@ -336,7 +336,10 @@ function backoffMs(rounds: number, timeoutMs: number): number {
 function queryString(query: Request["query"]): string {
   if (!query) return "";
   const parameters = new URLSearchParams();
-  for (const [name, value] of Object.entries(query)) if (value !== undefined) parameters.set(name, String(value));
+  for (const [name, value] of Object.entries(query)) {
+    if (Array.isArray(value)) for (const item of value) parameters.append(name, String(item));
+    else if (value !== undefined) parameters.set(name, String(value));
+  }
   return parameters.size ? `?${parameters.toString()}` : "";
 }
 

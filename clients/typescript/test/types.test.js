@@ -30,6 +30,13 @@ const PROGRAM = `
   // @ts-expect-error
   await resize.enqueue({ width: 1 }, { connection, ttlMs: 1 });
 
+  // @ts-expect-error
+  await resize.enqueue({ width: 1 }, { tags: "customer:42" });
+  for await (const job of app.jobs({ task: [resize, "mail"], state: ["dead"] })) typeOf(job.tags).is<readonly string[]>();
+  await app.cancelJobs({ task: resize, running: true, onProgress: (it) => typeOf(it.changed).is<number>() });
+  // @ts-expect-error
+  await app.retryJobs({ running: true });
+
   const schema = z.object({ tags: z.string().transform((text) => text.split(",")), limit: z.number().default(1) });
   const split = app.task("split", { schema, cron: "@daily", cronInput: { tags: "a" } }, (input, { attempt }) => {
     typeOf(input).is<{ tags: string[]; limit: number }>();

@@ -28,20 +28,25 @@ from .errors import (
     UnreachableError,
 )
 from .message import DeadLetter, Delivery, Message, Outgoing, Publish, Published, Routed
+from .search import BulkResult, IncompleteSearchError, JobCount, JobQuery
 from .worker import AsyncWorker, Worker
 
 __all__ = [
     "AsyncClient",
     "AsyncWorker",
     "AuthenticationError",
+    "BulkResult",
     "Client",
     "ConflictError",
     "DeadLetter",
     "Delivery",
     "ForbiddenError",
     "HandlerTimeoutError",
+    "IncompleteSearchError",
     "InvalidRequestError",
     "JobConflictError",
+    "JobCount",
+    "JobQuery",
     "LeaseLostError",
     "Message",
     "MortarMQError",

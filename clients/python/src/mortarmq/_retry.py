@@ -87,7 +87,12 @@ class Attempts:
         self._nodes, self._request = nodes, request
         self._timeout = request.timeout or nodes.timeout
         self._deadline = time.monotonic() + self._timeout
-        query = [(name, str(value)) for name, value in request.query.items() if value is not None]
+        query = [
+            (name, str(item))
+            for name, value in request.query.items()
+            if value is not None
+            for item in (value if isinstance(value, list) else (value,))
+        ]
         self._target = f"/v1{request.path}?{_encode_query(tuple(query))}" if query else f"/v1{request.path}"
         self.content = _encode_body(request.body)
         if (size := len(self.content)) > request.size_max:

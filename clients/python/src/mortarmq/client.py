@@ -9,7 +9,7 @@ import threading
 import time
 from collections.abc import AsyncIterator, Callable, Coroutine, Iterator, Sequence
 from contextlib import suppress
-from typing import TYPE_CHECKING, Any, Concatenate, Self, cast, get_args
+from typing import TYPE_CHECKING, Any, Concatenate, Self, Unpack, cast, get_args
 
 from . import _operations as operations
 from . import views
@@ -18,9 +18,10 @@ from ._durations import Duration, seconds
 from ._fork import PerProcess
 from ._http import AsyncTransport, Timeouts, Transport
 from ._nodes import Nodes
-from ._operations import Operation, exchanges, jobs
+from ._operations import Operation, exchanges, jobs, search
 from ._operations import schedules as scheduling
 from ._retry import Attempts, Request, Result
+from .search import JobQuery
 
 if TYPE_CHECKING:
     from .otel import OpenTelemetry
@@ -138,6 +139,11 @@ class Client(_BaseClient[Transport, Latch]):
     cancel_batch = _blocking(jobs.cancel_batch)
     run_now_batch = _blocking(jobs.run_now_batch)
     retry_batch = _blocking(jobs.retry_batch)
+    purge_job = _blocking(jobs.purge_job)
+    count_jobs = _blocking(search.count_jobs)
+    retry_jobs = _blocking(search.retry_jobs)
+    cancel_jobs = _blocking(search.cancel_jobs)
+    purge_jobs = _blocking(search.purge_jobs)
     pause = _blocking(jobs.pause)
     resume = _blocking(jobs.resume)
     set_schedule = _blocking(scheduling.set_schedule)
@@ -169,6 +175,17 @@ class Client(_BaseClient[Transport, Latch]):
             page = self._send(jobs.page_of_jobs(topic, state, group, token, include_messages=include_messages))
             yield from page["jobs"]
             token = page["next_page_token"]
+
+    def find_jobs(self, topic: str, *, group: str | None = None, **query: Unpack[JobQuery]) -> Iterator[views.Job]:
+        """The retained jobs of a group that match, newest first, each with its `message`. It reads a page at a time.
+
+        Raises:
+            IncompleteSearchError: Some jobs could not be searched. It follows the jobs that were found.
+        """
+        pages = search.pages_of_jobs(search.Scope([topic], group), search.encode_query(query), include_messages=True)
+        while not pages.is_done:
+            yield from self._run(pages.read())["jobs"]
+        pages.check()
 
     def close(self) -> None:
         """Closes this process's connections."""
@@ -270,6 +287,11 @@ class AsyncClient(_BaseClient[AsyncTransport, asyncio.Event]):
     cancel_batch = _awaitable(jobs.cancel_batch)
     run_now_batch = _awaitable(jobs.run_now_batch)
     retry_batch = _awaitable(jobs.retry_batch)
+    purge_job = _awaitable(jobs.purge_job)
+    count_jobs = _awaitable(search.count_jobs)
+    retry_jobs = _awaitable(search.retry_jobs)
+    cancel_jobs = _awaitable(search.cancel_jobs)
+    purge_jobs = _awaitable(search.purge_jobs)
     pause = _awaitable(jobs.pause)
     resume = _awaitable(jobs.resume)
     set_schedule = _awaitable(scheduling.set_schedule)
@@ -298,6 +320,16 @@ class AsyncClient(_BaseClient[AsyncTransport, asyncio.Event]):
             for job in page["jobs"]:
                 yield job
             token = page["next_page_token"]
+
+    async def find_jobs(
+        self, topic: str, *, group: str | None = None, **query: Unpack[JobQuery]
+    ) -> AsyncIterator[views.Job]:
+        """As `Client.find_jobs`, for `async for`."""
+        pages = search.pages_of_jobs(search.Scope([topic], group), search.encode_query(query), include_messages=True)
+        while not pages.is_done:
+            for job in (await self._run(pages.read()))["jobs"]:
+                yield job
+        pages.check()
 
     async def aclose(self) -> None:
         """Closes this process's connections."""

@@ -83,7 +83,7 @@ class JobConflictError(ConflictError):
     """A job cannot be changed, because of its state."""
 
     remedy = (
-        "Only a job that waits can be canceled or rescheduled, and only a dead one can be retried. "
+        "Only a job that waits can be canceled or rescheduled, and only a dead one can be retried or purged. "
         "To cancel a running job, pass `running=True`."
     )
     job: Job

@@ -3,7 +3,7 @@
 import { randomUUID } from "node:crypto";
 import { types } from "node:util";
 
-import { checkNames, checkNoOptions, isObject } from "../checks.js";
+import { checkNames, checkNoOptions, isObject, kindOf, withoutNull } from "../checks.js";
 import { checkIdempotencyKey, encodeBatch, PUBLISH_OPTIONS } from "../message.js";
 import type { DeadLetter, Message, Outgoing, Published, PublishOptions } from "../message.js";
 import { Nodes, type ClientOptions } from "../nodes.js";
@@ -15,13 +15,17 @@ import { Combiner } from "./combine.js";
 import { listDeadLetters, settleRequest, type Selection } from "./dead-letters.js";
 import { bindingRequest, createRequest, exchangeRequest, routeRequest } from "./exchanges.js";
 import type { ExchangeOptions, Routed, RouteOptions } from "./exchanges.js";
-import { cancelJob, changeJobs, checkTopicOf, listJobs, readJob, rescheduleRequest, retryRequest } from "./jobs.js";
+import { cancelJob, changeJobs, checkTopicOf, listJobs, purgeJob, readJob } from "./jobs.js";
+import { rescheduleRequest, retryRequest } from "./jobs.js";
 import type { CancelOptions, JobChange, JobFilter, JobId, JobOptions, RetryOptions } from "./jobs.js";
 import type { ListOptions, Position, WaitOptions } from "./jobs.js";
 import { allPages, peek, type PeekOptions } from "./pages.js";
 import { pause, type PauseOptions } from "./pause.js";
 import { locations, produce, storeOnce, type BatchOptions, type StoredFields } from "./publish.js";
+import type { JobQuery } from "./query.js";
 import { runSchedule, scheduleRequest, type ScheduleOptions } from "./schedules.js";
+import { changeMatches, countJobs, findJobs, type Scope } from "./search.js";
+import type { BulkCancelOptions, BulkOptions, BulkResult, JobCount } from "./search.js";
 import { withoutUnset, type Settings } from "./settings.js";
 import { createTopic, ensureTopic } from "./topics.js";
 
@@ -279,6 +283,17 @@ export class Client {
     return this.#send(retryRequest(args));
   }
 
+  /**
+   * Drops the dead letter of a job, so that it cannot be retried. It also succeeds if the job is already purged.
+   *
+   * @throws {JobConflictError} The job is not dead.
+   */
+  purgeJob(id: JobId, options?: JobOptions): Promise<Job>;
+  purgeJob(topic: string, position: Position, options?: JobOptions): Promise<Job>;
+  async purgeJob(...args: unknown[]): Promise<Job> {
+    return purgeJob(this.#nodes, args);
+  }
+
   /** The jobs of a group in one state, by position. It requests each page when the loop reaches it. */
   listJobs(topic: string, state: JobFilter, options: ListOptions = {}): AsyncGenerator<Job, void> {
     return listJobs(this.#nodes, topic, state, options);
@@ -297,6 +312,40 @@ export class Client {
   /** Like `retry`, for up to 1,000 jobs. It returns the outcome of each, and does not throw if some fail. */
   async retryBatch(ids: readonly JobId[], options: JobOptions = {}): Promise<JobChange[]> {
     return changeJobs(this.#nodes, "retry", ids, options);
+  }
+
+  /**
+   * The retained jobs of a group that match, newest first, each with its `message`. It reads a page at a time.
+   *
+   * @throws {IncompleteSearchError} Some jobs could not be searched. It follows the jobs that were found.
+   */
+  findJobs(topic: string, query: JobQuery & JobOptions = {}): AsyncGenerator<Job, void> {
+    return findJobs(...this.#scopeOf(topic, query, arguments[2]));
+  }
+
+  /** The number of jobs that `findJobs` would find, by state and by error. */
+  async countJobs(topic: string, query: JobQuery & JobOptions = {}): Promise<JobCount> {
+    return countJobs(...this.#scopeOf(topic, query, arguments[2]));
+  }
+
+  /**
+   * Runs all dead jobs that match again, each at most once. It leaves out those that die after its start.
+   * Without a condition, it needs `all`. A job that cannot be changed is in the result's `failed`.
+   *
+   * @throws {IncompleteSearchError} Some jobs could not be searched. The others are changed.
+   */
+  async retryJobs(topic: string, options: BulkOptions & JobOptions): Promise<BulkResult> {
+    return changeMatches("retry", ...this.#scopeOf(topic, options, arguments[2]));
+  }
+
+  /** Cancels all waiting jobs that match, and with `running` the running ones too. Otherwise like `retryJobs`. */
+  async cancelJobs(topic: string, options: BulkCancelOptions & JobOptions): Promise<BulkResult> {
+    return changeMatches("cancel", ...this.#scopeOf(topic, options, arguments[2]));
+  }
+
+  /** Purges all dead jobs that match, so that they cannot be retried. Otherwise like `retryJobs`. */
+  async purgeJobs(topic: string, options: BulkOptions & JobOptions): Promise<BulkResult> {
+    return changeMatches("purge", ...this.#scopeOf(topic, options, arguments[2]));
   }
 
   /** Stops deliveries to a group, or else to `default`. Publishing continues, and workers finish what they hold. */
@@ -404,6 +453,14 @@ export class Client {
   /** The bindings that lead from an exchange. */
   async listBindings(source: string): Promise<Binding[]> {
     return allPages(this.#nodes, exchangeRequest("GET", source, "bindings"), "bindings");
+  }
+
+  /** Returns the scope, and the other options. */
+  #scopeOf<T extends JobOptions>(topic: string, options = {} as T, surplus?: unknown): [Scope, Omit<T, "group">] {
+    checkNoOptions(surplus);
+    if (!isObject(options)) throw new TypeError(`the options must be an object, not ${kindOf(options)}`);
+    const { group, ...others } = options;
+    return [{ nodes: this.#nodes, topics: () => Promise.resolve([topic]), group: withoutNull(group) }, others];
   }
 
   #send<T>(request: Request): Promise<T> {

@@ -101,13 +101,26 @@ export async function cancelJob(nodes: Nodes, args: unknown[]): Promise<Job> {
   const { request, options } = parse(args, CANCEL_OPTIONS);
   const { running, children } = flagsOf(options);
   const query = { ...request.query, running: running?.toString(), children: children?.toString() };
+  return endJob(nodes, "cancel", { ...request, query });
+}
+
+export async function purgeJob(nodes: Nodes, args: unknown[]): Promise<Job> {
+  return endJob(nodes, "purge", parse(args, ["group"]).request);
+}
+
+async function endJob(nodes: Nodes, action: "cancel" | "purge", request: Request): Promise<Job> {
   try {
-    return await send(nodes, { ...request, method: "POST", path: `${request.path}/cancel`, query });
+    return await send(nodes, { ...request, method: "POST", path: `${request.path}/${action}` });
   } catch (error) {
     const last = error instanceof OutcomeUnknownError ? error.cause : error;
-    if (last instanceof JobConflictError && last.job.state_name === "canceled") return last.job;
+    if (last instanceof JobConflictError && hasEffectOf(action, last.job)) return last.job;
     throw error;
   }
+}
+
+/** A cancel and a purge succeed if an earlier one has, so that their requests can be repeated. */
+function hasEffectOf(action: string, job: Job): boolean {
+  return action === "cancel" ? job.state_name === "canceled" : action === "purge" && job.purged === true;
 }
 
 export function rescheduleRequest(args: unknown[], delayMs: number): Request {
@@ -141,7 +154,7 @@ export function listJobs(
 
 export async function changeJobs(
   nodes: Nodes,
-  action: "cancel" | "reschedule" | "retry",
+  action: "cancel" | "reschedule" | "retry" | "purge",
   jobs: readonly JobId[],
   options: CancelOptions,
 ): Promise<JobChange[]> {
@@ -161,11 +174,12 @@ export async function changeJobs(
       ...flags,
     },
     isRepeatable: action !== "retry",
+    waitMs: BATCH_TIME_MAX_MS,
   });
 
   return results.map((result) => {
     const { id, status, job } = result;
-    if (status === 200 || (action === "cancel" && job?.state_name === "canceled")) return { id, job };
+    if (status === 200 || (job && hasEffectOf(action, job))) return { id, job };
     return { id, job, error: errorOfResponse(nodes.current, status, result, JSON.stringify(result)) };
   });
 }
@@ -227,6 +241,8 @@ const POSITION_FIELDS = ["partition", "sequence", "offset", "id"];
 const CANCEL_OPTIONS: (keyof CancelOptions)[] = ["group", "running", "children"];
 const END_STATES: JobStateName[] = ["done", "dead", "canceled", "dropped", "ended"];
 const CHANGES_MAX = 1000;
+/** The time that the broker may spend on a batch. It refuses the jobs that are left then. */
+const BATCH_TIME_MAX_MS = 10_000;
 /** The broker's default limit. A longer wait would also take longer to notice a node that hangs. */
 export const WAIT_MAX_MS = 10_000;
 const WAIT_MIN_MS = 200;

@@ -3,7 +3,10 @@
 import { checkNames, checkNoOptions, isObject } from "../checks.js";
 import { Client, nodesOf } from "../client/index.js";
 import { idOf } from "../client/jobs.js";
+import type { JobQuery } from "../client/query.js";
 import { redirected, refusing } from "../client/redirect.js";
+import { changeMatches, countJobs, findJobs } from "../client/search.js";
+import type { BulkCancelOptions, BulkOptions, BulkResult, JobCount } from "../client/search.js";
 import { PARENT, type SupervisedOptions } from "../command/protocol.js";
 import { checkLogger, type Logger } from "../dispatcher/log.js";
 import { CLIENT_OPTIONS, type ClientOptions } from "../nodes.js";
@@ -11,8 +14,10 @@ import type { Middleware, ProvidedBy } from "../runner/middleware.js";
 import { shareClasses } from "../copies.js";
 import type { StandardSchema } from "./input.js";
 import { JobHandle } from "./job.js";
+import { listed, type ListedJob } from "./listing.js";
 import { checkOptions, type TaskOptions } from "./options.js";
 import { Registry, type Hook } from "./registry.js";
+import { scopeOf, type TaskCondition } from "./search.js";
 import type { StoreOptions } from "./store/codec.js";
 import { createTask, type Definition, type RunningJob, type Task } from "./task.js";
 import type { DeadHandler } from "./worker/dead.js";
@@ -180,6 +185,45 @@ export class App<Provided = object> {
   /** The handle of a job that any process has enqueued. The type of its result is not checked. */
   job<Result = unknown>(id: string): JobHandle<Result> {
     return new JobHandle(this.client, idOf(id), this.#registry.codec);
+  }
+
+  /**
+   * The retained jobs that meet every condition, task by task and newest first. It searches only this app's tasks.
+   * With a name, the app also has the tasks that this process has not imported.
+   *
+   * @throws {IncompleteSearchError} Some jobs could not be searched. It follows the jobs that were found.
+   */
+  async *jobs(query: JobQuery & TaskCondition = {}): AsyncGenerator<ListedJob, void> {
+    const { client } = this;
+    const { tasks, codec } = this.#registry;
+    for await (const view of findJobs(...scopeOf(client, this.#registry, query, arguments[1]))) {
+      yield await listed(client, tasks.get(view.topic) ?? { name: view.topic, schema: undefined, codec }, view);
+    }
+  }
+
+  /** The number of jobs that `jobs` would find, by state and by error. */
+  async countJobs(query: JobQuery & TaskCondition = {}): Promise<JobCount> {
+    return countJobs(...scopeOf(this.client, this.#registry, query, arguments[1]));
+  }
+
+  /**
+   * Runs all dead jobs that match again, each at most once. It leaves out those that die after its start.
+   * Without a condition, it needs `all`. A job that cannot be changed is in the result's `failed`.
+   *
+   * @throws {IncompleteSearchError} Some jobs could not be searched. The others are changed.
+   */
+  async retryJobs(options: BulkOptions & TaskCondition): Promise<BulkResult> {
+    return changeMatches("retry", ...scopeOf(this.client, this.#registry, options, arguments[1]));
+  }
+
+  /** Cancels all waiting jobs that match. `running` and `children` are as for a job. Otherwise like `retryJobs`. */
+  async cancelJobs(options: BulkCancelOptions & TaskCondition): Promise<BulkResult> {
+    return changeMatches("cancel", ...scopeOf(this.client, this.#registry, options, arguments[1]));
+  }
+
+  /** Gives up all dead jobs that match, so that they cannot be retried. Otherwise like `retryJobs`. */
+  async purgeJobs(options: BulkOptions & TaskCondition): Promise<BulkResult> {
+    return changeMatches("purge", ...scopeOf(this.client, this.#registry, options, arguments[1]));
   }
 
   /**

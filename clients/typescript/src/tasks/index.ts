@@ -14,6 +14,7 @@ export { JobFailedError, JobHandle, ResultTimeoutError, ResultUnavailableError }
 export type { Progress, ResultOptions } from "./job.js";
 export type { ListedJob } from "./listing.js";
 export type { TaskOptions } from "./options.js";
+export type { TaskCondition } from "./search.js";
 export { SignalTimeoutError, type SignalResult } from "./signals.js";
 export type { ChildOptions, Emit, JobError, SignalOptions, Step, StepOptions, StepWaitOptions } from "./step.js";
 export type { Done } from "./steps/loop.js";

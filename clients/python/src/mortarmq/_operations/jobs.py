@@ -20,6 +20,8 @@ _WAIT_MAX = 30.0
 """The longest wait of one request. A proxy may end a longer one."""
 _WAIT_INTERVAL_MIN = 0.25
 """Keeps a caller from spinning if the broker does not let its requests wait."""
+_BATCH_TIME_MAX = 10.0
+"""The time that the broker may spend on a batch. It refuses the jobs that are left then."""
 
 _OMITTED = sentinel("_OMITTED")
 type Position = Published | Message | DeadLetter | tuple[int, int] | _OMITTED
@@ -63,14 +65,7 @@ def cancel(
         JobConflictError: The job has ended, or it is running and `running` is false.
     """
     flags = {"running": "true" if running else None, "children": None if children is None else str(children).lower()}
-    request = _request("POST", topic, position, "/cancel", {"group": group} | flags)
-    try:
-        return cast(views.Job, (yield request))
-    except (JobConflictError, OutcomeUnknownError) as error:
-        last = error.__cause__ if isinstance(error, OutcomeUnknownError) else error
-        if isinstance(last, JobConflictError) and last.job["state_name"] == "canceled":
-            return last.job
-        raise
+    return _end("cancel", _request("POST", topic, position, "/cancel", {"group": group} | flags))
 
 
 def reschedule(
@@ -115,23 +110,33 @@ def retry(
     return cast(views.Job, (yield replace(request, is_repeatable=False)))
 
 
+def purge_job(
+    topic: str | Published, position: Position = _OMITTED, *, group: str | None = None
+) -> Operation[views.Job]:
+    """Drops the dead letter of a job, so that it cannot be retried. It also succeeds if the job is already purged.
+
+    Raises:
+        JobConflictError: The job is not dead.
+    """
+    return _end("purge", _request("POST", topic, position, "/purge", {"group": group}))
+
+
 def cancel_batch(
     ids: Iterable[str], *, group: str | None = None, running: bool = False, children: bool | None = None
 ) -> Operation[list[views.JobChange]]:
     """Cancels up to 1,000 jobs, as `cancel` does. Each succeeds or fails alone, so check each outcome's `status`."""
     fields = {"group": group, "running": True if running else None, "children": children}
-    changes = yield from _change_batch("cancel", ids, fields)
-    return [{"id": it["id"], "status": 200, "job": it["job"]} if _is_canceled(it) else it for it in changes]
+    return change_batch("cancel", ids, fields)
 
 
 def run_now_batch(ids: Iterable[str], *, group: str | None = None) -> Operation[list[views.JobChange]]:
     """Ends the delay or backoff of up to 1,000 jobs. Otherwise like `cancel_batch`."""
-    return _change_batch("reschedule", ids, {"group": group, "delay_ms": 0})
+    return change_batch("reschedule", ids, {"group": group, "delay_ms": 0})
 
 
 def retry_batch(ids: Iterable[str], *, group: str | None = None) -> Operation[list[views.JobChange]]:
     """Runs up to 1,000 dead jobs again. Otherwise like `cancel_batch`."""
-    return _change_batch("retry", ids, {"group": group})
+    return change_batch("retry", ids, {"group": group})
 
 
 def pause(topic: str, group: str = "default", *, duration: Duration | None = None) -> Operation[views.Group]:
@@ -168,8 +173,19 @@ def page_of_jobs(
     return Request("GET", path(topic, "jobs"), query)
 
 
-def _is_canceled(change: views.JobChange) -> bool:
-    return "job" in change and change["job"]["state_name"] == "canceled"
+def _end(action: str, request: Request) -> Operation[views.Job]:
+    try:
+        return cast(views.Job, (yield request))
+    except (JobConflictError, OutcomeUnknownError) as error:
+        last = error.__cause__ if isinstance(error, OutcomeUnknownError) else error
+        if isinstance(last, JobConflictError) and _has_effect_of(action, last.job):
+            return last.job
+        raise
+
+
+def _has_effect_of(action: str, job: views.Job) -> bool:
+    """A cancel and a purge succeed if an earlier one has, so that their requests can be repeated."""
+    return job["state_name"] == "canceled" if action == "cancel" else action == "purge" and job.get("purged", False)
 
 
 def _wait_for_end(request: Request, timeout: float) -> Operation[Any]:
@@ -210,7 +226,9 @@ def _read(request: Request) -> Operation[Any]:
         return None
 
 
-def _change_batch(action: str, ids: Iterable[str], fields: Mapping[str, object]) -> Operation[list[views.JobChange]]:
+def change_batch(
+    action: str, ids: Iterable[str], fields: Mapping[str, object], delay: float = 0
+) -> Operation[list[views.JobChange]]:
     listed = list(ids)
     if isinstance(ids, str) or not all(isinstance(it, str) for it in listed):
         raise TypeError("ids must be a list of job ids, each a str")
@@ -218,8 +236,13 @@ def _change_batch(action: str, ids: Iterable[str], fields: Mapping[str, object])
         return []
 
     body = {"ids": listed} | {name: value for name, value in fields.items() if value is not None}
-    request = Request("POST", f"/jobs/{action}", body=body, is_repeatable=action != "retry")
-    return cast(list[views.JobChange], (yield request)["results"])
+    request = Request(
+        "POST", f"/jobs/{action}", body=body, is_repeatable=action != "retry", wait=_BATCH_TIME_MAX, delay=delay
+    )
+    return [
+        {"id": it["id"], "status": 200, "job": it["job"]} if "job" in it and _has_effect_of(action, it["job"]) else it
+        for it in (yield request)["results"]
+    ]
 
 
 def _request(method: str, first: object, position: object, action: str, query: dict[str, Any]) -> Request:

@@ -6,14 +6,16 @@ from typing import Any, Protocol, Unpack, overload
 
 from ..client import Client
 from ..message import check_str
-from . import _django
+from ..search import BulkResult, JobCount
+from . import _django, _search
 from ._checks import check_dead_handler, check_hook
 from ._definition import Definition, TaskOptions
 from ._drain import drain, drain_async
 from ._registry import Registry
+from ._search import AppBulkCancelOptions, AppBulkOptions, AppJobQuery
 from ._storage import Storage
 from .job import Job
-from .listing import DeadJob
+from .listing import DeadJob, ListedJob
 from .middleware import Middleware, RunningJob
 from .store import AppStore, Store
 from .task import AsyncTask, Task
@@ -178,6 +180,69 @@ class App:
         """The job with this id. It sends no request, so a wrong id fails in the methods of the job."""
         check_str("job_id", job_id)
         return Job(job_id, self._registry)
+
+    def jobs(self, **query: Unpack[AppJobQuery]) -> Iterator[ListedJob[Any]]:
+        """The retained jobs that meet every condition of a `JobQuery`, task by task and newest first.
+
+        It searches only this app's tasks, or those in `task`. With a name, the app also has the tasks that this process
+        has not imported.
+
+        Raises:
+            IncompleteSearchError: Some jobs could not be searched. It follows the jobs that were found.
+        """
+        client = self.client
+        pages = client._run(_search.find(self._registry, query))
+        while not pages.is_done:
+            for view in client._run(pages.read()).get("jobs", ()):
+                yield client._run(_search.found(self._registry, view))
+        pages.check()
+
+    def count_jobs(self, **query: Unpack[AppJobQuery]) -> JobCount:
+        """The number of jobs that `jobs` would find, by state and by error."""
+        return self.client._run(_search.count(self._registry, query))
+
+    def retry_jobs(self, **options: Unpack[AppBulkOptions]) -> BulkResult:
+        """Runs all dead jobs that match again, each at most once. It leaves out those that die after its start.
+
+        It takes the conditions of `jobs`. A job that cannot be changed is in the result's `failed`.
+
+        Args:
+            all: Allows the call without any condition.
+            dry_run: Only counts the matches.
+            on_progress: Gets the result so far, after the count and after each batch.
+
+        Raises:
+            IncompleteSearchError: Some jobs could not be searched. The others are changed.
+        """
+        return self.client._run(_search.change(self._registry, "retry", options))
+
+    def cancel_jobs(self, **options: Unpack[AppBulkCancelOptions]) -> BulkResult:
+        """Cancels all waiting jobs that match. It takes `running` and `children`. Otherwise like `retry_jobs`."""
+        return self.client._run(_search.change(self._registry, "cancel", options))
+
+    def purge_jobs(self, **options: Unpack[AppBulkOptions]) -> BulkResult:
+        """Gives up all dead jobs that match, so that they cannot be retried. Otherwise like `retry_jobs`."""
+        return self.client._run(_search.change(self._registry, "purge", options))
+
+    async def ajobs(self, **query: Unpack[AppJobQuery]) -> AsyncIterator[ListedJob[Any]]:
+        client = self._registry.async_client
+        pages = await client._run(_search.find(self._registry, query))
+        while not pages.is_done:
+            for view in (await client._run(pages.read())).get("jobs", ()):
+                yield await client._run(_search.found(self._registry, view))
+        pages.check()
+
+    async def acount_jobs(self, **query: Unpack[AppJobQuery]) -> JobCount:
+        return await self._registry.async_client._run(_search.count(self._registry, query))
+
+    async def aretry_jobs(self, **options: Unpack[AppBulkOptions]) -> BulkResult:
+        return await self._registry.async_client._run(_search.change(self._registry, "retry", options))
+
+    async def acancel_jobs(self, **options: Unpack[AppBulkCancelOptions]) -> BulkResult:
+        return await self._registry.async_client._run(_search.change(self._registry, "cancel", options))
+
+    async def apurge_jobs(self, **options: Unpack[AppBulkOptions]) -> BulkResult:
+        return await self._registry.async_client._run(_search.change(self._registry, "purge", options))
 
     def drain(self, *, skip_delays: bool = False, raise_errors: bool = True) -> int:
         """For tests: runs jobs until none is due, one at a time, and returns the number of attempts.

@@ -166,6 +166,10 @@ class Job[R]:
         """
         return self._registry.client.retry(self._id(), group=GROUP, from_step=from_step)
 
+    def purge(self) -> views.Job:
+        """Gives up a dead job, so that it cannot be retried. Raises `JobConflictError` if it is not dead."""
+        return self._registry.client.purge_job(self._id(), group=GROUP)
+
     async def astatus(self) -> views.Job:
         return await self._registry.async_client._run(self._status(await self._aid()))
 
@@ -204,6 +208,9 @@ class Job[R]:
 
     async def aretry(self, *, from_step: str | None = None) -> views.Job:
         return await self._registry.async_client.retry(await self._aid(), group=GROUP, from_step=from_step)
+
+    async def apurge(self) -> views.Job:
+        return await self._registry.async_client.purge_job(await self._aid(), group=GROUP)
 
     def _id(self, timeout: float | None = None) -> str:
         if self._broker_id is None:
