@@ -3,7 +3,7 @@
 import { replaceRounded } from "./checks.js";
 import type { Job } from "./views.js";
 
-export const ROUNDED = "it has an integer that JavaScript cannot hold, so return it as a string";
+const ROUNDED = "it has an integer that JavaScript cannot hold, so return it as a string";
 
 /** The places in a response that can have the status of a job. */
 interface Statuses extends Pick<Job, "result" | "result_error"> {

@@ -142,7 +142,7 @@ test("a result that would be rounded is unavailable, and the others of its reque
     assert((await fetch(url, { method: "POST", headers, body: `{"result": ${texts[message.json()]}}` })).ok);
   });
 
-  const rounded = { name: "ResultUnavailableError", message: /cannot be read: .* return it as a string/ };
+  const rounded = { name: "ResultUnavailableError", message: /is unavailable: .* return it as a string/ };
   const [, exact] = await Promise.all([assert.rejects(jobs[0].result(), rounded), jobs[1].result()]);
   assert.deepEqual(exact, JSON.parse(texts[1]));
   assert.equal((await jobs[0].status()).result, null);

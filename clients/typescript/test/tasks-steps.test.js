@@ -418,7 +418,7 @@ test("enqueueMany stores all jobs or none, and once per key", async () => {
 for (const [state, name, text] of [
   ["scheduled", "ResultTimeoutError", /is still delayed/],
   ["leased", "ResultTimeoutError", /is still running/],
-  ["acked", "ResultUnavailableError", /was not stored: why/],
+  ["acked", "ResultUnavailableError", /is unavailable: why/],
   ["settled", "ResultUnavailableError", /retention removed/],
   ["dead", "JobFailedError", /is dead: why/],
 ]) {

@@ -254,7 +254,7 @@ test("after an erasure, no value of that key can be read", async () => {
 
   for (const key of ["", undefined, 42]) await assert.rejects(app.store.erase({ key }), TypeError);
   await app.store.erase({ key: "42" });
-  await assert.rejects(done.result(), { name: "ResultUnavailableError", message: /cannot be read: .* is missing/ });
+  await assert.rejects(done.result(), { name: "ResultUnavailableError", message: /is unavailable: .* is missing/ });
   assert.equal(await other.result(), 1);
   assert.match((await Array.fromAsync(task.listJobs()))[0].inputError, /is missing/);
 

@@ -7,7 +7,6 @@ import { redirected } from "../client/redirect.js";
 import { Results } from "../client/results.js";
 import { ForbiddenError } from "../errors.js";
 import { isTransient, isUntrusted, send } from "../request.js";
-import { ROUNDED } from "../rounded.js";
 import { currentAttempt } from "../runner/attempt.js";
 import { shareClasses } from "../copies.js";
 import type { Job, JobState } from "../views.js";
@@ -16,7 +15,7 @@ import { GROUP } from "./options.js";
 import { sendSignal, type SignalResult } from "./signals.js";
 import { blankJob, hasStatus, isOver, progressRequest } from "./statuses.js";
 import { Refusal } from "./steps/refusal.js";
-import { Codec, isPacked, STORED_VALUE } from "./store/codec.js";
+import { Codec, isPacked } from "./store/codec.js";
 
 export interface ResultOptions {
   /** How long to wait for the job's end; no limit by default. */
@@ -204,6 +203,16 @@ export class JobHandle<Result = unknown> {
     return this.client.retry(this.id, { group: GROUP, fromStep: given.fromStep });
   }
 
+  /**
+   * Gives up a dead job, so that it cannot be retried.
+   *
+   * @throws {JobConflictError} The job is not dead.
+   */
+  async purge(): Promise<Job> {
+    checkNoOptions(arguments[0]);
+    return this.client.purgeJob(this.id, { group: GROUP });
+  }
+
   /** Replaces the reference in a status by the result. */
   async #withResult(job: Job): Promise<Job> {
     if (!isPacked(job.result)) return job;
@@ -238,9 +247,7 @@ export function errorOf(job: Job): ResultError | undefined {
     throw new ForbiddenError(`these credentials may not read the results of ${job.topic}`, { remedy });
   }
   if (!result_error) return undefined;
-  const problem =
-    result_error === ROUNDED || result_error.startsWith(STORED_VALUE) ? "cannot be read" : "was not stored";
-  return new ResultUnavailableError(job, `has succeeded, but its result ${problem}: ${result_error}`);
+  return new ResultUnavailableError(job, `has succeeded, but its result is unavailable: ${result_error}`);
 }
 
 shareClasses({ JobHandle, JobFailedError, ResultUnavailableError, ResultTimeoutError });

@@ -127,13 +127,13 @@ export class Codec {
     // A producer can forge a reference, such as to the value of another tenant.
     const prefix = owner ? this.#prefixOf(owner) : `${this.#app}/`;
     if (typeof path !== "string" || !PATH.test(path) || (this.#store && !path.startsWith(prefix))) {
-      throw new Refusal(`${STORED_VALUE} ${JSON.stringify(path).slice(0, 200)} is outside of ${prefix}`);
+      throw new Refusal(`the stored value ${JSON.stringify(path).slice(0, 200)} is outside of ${prefix}`);
     }
 
     const bytes = await this.#use((store) => store.get(path));
-    if (!bytes) throw new Refusal(`${STORED_VALUE} ${path} is missing; it was erased, or has expired`);
+    if (!bytes) throw new Refusal(`the stored value ${path} is missing; it was erased, or has expired`);
     if (bytes.length !== packed.bytes || !path.endsWith(sha256(bytes))) {
-      throw new Refusal(`${STORED_VALUE} ${path} is corrupt, because its size or its hash differs`);
+      throw new Refusal(`the stored value ${path} is corrupt, because its size or its hash differs`);
     }
     return new TextDecoder().decode(bytes);
   }
@@ -144,7 +144,7 @@ export class Codec {
     try {
       return parseExactly(text);
     } catch (error) {
-      throw new Refusal(`${STORED_VALUE} ${String(packed.$stored)} is invalid: ${(error as Error).message}`);
+      throw new Refusal(`the stored value ${String(packed.$stored)} is invalid: ${(error as Error).message}`);
     }
   }
 
@@ -164,7 +164,7 @@ export class Codec {
 
   async #use<T>(call: (store: Store) => Promise<T>): Promise<T> {
     // A deploy can add the store, so this is no refusal.
-    if (!this.#store) throw new Error(`${STORED_VALUE} needs a store, and this app has none; pass \`store\` to App`);
+    if (!this.#store) throw new Error("the stored value needs a store, and this app has none; pass `store` to App");
     try {
       return await call(this.#store);
     } catch (cause) {
@@ -207,8 +207,6 @@ function checkOptions({ store, inlineBytes }: StoreOptions): void {
   }
 }
 
-/** Begins the message of each error that says why a value cannot be read. */
-export const STORED_VALUE = "the stored value";
 export const PARALLEL_MAX = 16;
 /** Stands for an app without a name, or a job without a key. */
 const NONE = "_";
