@@ -8,6 +8,7 @@ import pytest
 from harness.nodes import Node, running
 from harness.proxy import proxy_to
 
+from .finder import COMMANDS, running_finder
 from .scripts import QUICK_STYLES, STYLES, Scripts
 from .sites import LANGUAGES, Site
 
@@ -52,3 +53,16 @@ def served(request, tmp_path_factory):
         (steps := Scripts(site, style)).serve()
         yield steps
     shutil.rmtree(directory)
+
+
+@pytest.fixture(scope="module", params=COMMANDS)
+def shared_finder(request, tmp_path_factory):
+    with running_finder(request.param, tmp_path_factory.mktemp("finder")) as finder:
+        yield finder
+
+
+@pytest.fixture
+def finder(shared_finder):
+    """A program that tags, finds and changes jobs. All tests of a module share it and its node."""
+    shared_finder.reset()
+    return shared_finder
