@@ -97,7 +97,7 @@ def test_a_name_cannot_select_another_route(client, topic):
 def test_both_clients_have_the_same_documented_methods():
     def methods(kind):
         return {
-            name: inspect.signature(it).parameters if name == "list_jobs" else inspect.signature(it)
+            name: inspect.signature(it).parameters if name in ("list_jobs", "find_jobs") else inspect.signature(it)
             for name, it in vars(kind).items()
             if not name.endswith(("_", "close")) and name[0] != "_"
         }

@@ -25,7 +25,7 @@ test("onDead gets the job, which stays dead and can be retried", async () => {
   );
   const [[, dead]] = deaths;
   const { error, ...details } = dead;
-  assert.deepEqual(details, { id, task: task.name, input: new Date(7), attempts: 2, reason: "nacked" });
+  assert.deepEqual(details, { id, task: task.name, tags: [], input: new Date(7), attempts: 2, reason: "nacked" });
   assert.match(error, /^Error: boom/);
   assert.equal((await dead.status()).state_name, "dead");
 
