@@ -382,6 +382,8 @@ fn rule_8_a_delete_frees_space_after_dead_letters_have_used_the_reserve() {
     load.fill_topic(&broker, "old", 64);
     load.fill_topic(&broker, "orders", 200);
     disk.fill();
+    // The reserve of this test is smaller than the dead letters that a node may accept before it has seen the full disk.
+    wait_for(LONG, || (metric(&broker, "mortarmq_disk_low") == 1).then_some(()));
 
     // Each dead letter is a copy, and together they are twice the reserve.
     let client = load.connect(&broker, LONG);
