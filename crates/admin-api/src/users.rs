@@ -95,6 +95,9 @@ pub struct UserRequest {
 pub struct GrantsRequest {
     /// The permissions that replace the current ones.
     pub grants: Vec<Grant>,
+    /// The current ones, as the caller has read them. If they have changed since then, the request is refused with 409.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub expected: Option<Vec<Grant>>,
 }
 
 /// The body of `PUT /v1/users/{username}/password`.

@@ -1,6 +1,6 @@
 //! The operations on users. The catalog holds those that the API creates; configured ones are listed, but cannot be changed.
 
-use mortarmq_admin_api::{PasswordRequest, UserRequest, UserView};
+use mortarmq_admin_api::{GrantsRequest, PasswordRequest, UserRequest, UserView};
 use mortarmq_calls::{CatalogChange, Failure};
 use mortarmq_shard::catalog::GRANTS_BYTES_MAX;
 use mortarmq_shard::names::check_name;
@@ -66,8 +66,9 @@ impl Queue {
     /// Replaces a user's grants.
     ///
     /// # Errors
-    /// As [`Self::create_user`], `UNKNOWN_USER`, or `FORBIDDEN` for the caller's own grants and root's.
-    pub async fn set_grants(&self, caller: &Caller, name: String, grants: &[Grant]) -> Result<UserView, Failure> {
+    /// As [`Self::create_user`], `UNKNOWN_USER`, or `FORBIDDEN` for the caller's own grants and root's. `USER_EXISTS` unless the
+    /// user has the expected grants.
+    pub async fn set_grants(&self, caller: &Caller, name: String, request: GrantsRequest) -> Result<UserView, Failure> {
         caller.require_admin()?;
         if caller.rights.name() == Some(&name) {
             return Err(forbidden("cannot modify your own grants"));
@@ -75,7 +76,13 @@ impl Queue {
         if self.is_root(&name) {
             return Err(forbidden("the root user's grants cannot be changed"));
         }
-        self.change_user(caller, name, UserChange::Grants(self.encode_grants(caller, grants)?)).await
+        if let Some(expected) = request.expected
+            && self.user(caller, &name).await?.grants != expected
+        {
+            let text = "the user's grants have changed since they were read; nothing was changed: read them again";
+            return Err(Failure::new(ErrorCode::UserExists, text));
+        }
+        self.change_user(caller, name, UserChange::Grants(self.encode_grants(caller, &request.grants)?)).await
     }
 
     /// Replaces a user's password. A caller that is not an admin may change only its own, and must know the current one.

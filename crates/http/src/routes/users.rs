@@ -51,7 +51,7 @@ pub(crate) async fn set_grants(
     Segments(name): Segments<String>,
     JsonBody(request): JsonBody<GrantsRequest>,
 ) -> RouteResult {
-    json(&node.queue().set_grants(&node.caller, name, &request.grants).await?)
+    json(&node.queue().set_grants(&node.caller, name, request).await?)
 }
 
 /// Change a user's password

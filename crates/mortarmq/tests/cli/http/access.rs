@@ -253,6 +253,8 @@ fn the_owner_of_a_task_needs_consume_and_a_new_user_inherits_nothing() {
     task.post("/purge", "{}").expect_refused(403, "consume");
     task.delete().expect(403);
     root.put("/v1/users/web/grants", json!({"grants": grants(&["consume"])})).expect(200);
+    let outdated = json!({"grants": [], "expected": grants(&["produce"])});
+    root.put("/v1/users/web/grants", outdated).expect_refused(409, "have changed");
     task.post("/purge", "{}").expect(200);
 
     root.delete("/v1/users/web").expect(204);
