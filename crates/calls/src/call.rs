@@ -21,6 +21,9 @@ pub enum Call {
         group: GroupName,
         /// At most [`ITEMS_MAX`](mortarmq_shard::command::ITEMS_MAX) leases, each with its action.
         items: Vec<(Receipt, SettleKind)>,
+        /// The worker that extends some of them. A new leader has not seen the receives that got those leases.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        renewer: Option<Box<Worker>>,
     },
     /// Acks leases and stores messages, atomically. If all were already acked, the response is [`CallResponse::AlreadyAcked`], or
     /// [`CallResponse::Settled`] if it is not known how.
@@ -276,6 +279,6 @@ impl Received {
     pub fn release(self) -> Option<Call> {
         let release = |message| (self.group.receipt(message), SettleKind::Release);
         let items: Vec<_> = self.messages.iter().map(release).collect();
-        (!items.is_empty() && !self.is_repeatable).then_some(Call::Settle { group: self.group, items })
+        (!items.is_empty() && !self.is_repeatable).then_some(Call::Settle { group: self.group, items, renewer: None })
     }
 }

@@ -275,6 +275,18 @@ impl Queue {
         group: &str,
         items: &[(Receipt, SettleKind)],
     ) -> Result<(Position, Vec<Settlement>), Failure> {
+        self.settle_as(caller, None, topic, group, items).await
+    }
+
+    /// As [`Self::settle`], for a worker that operators should see as the holder of the leases that it extends.
+    pub(crate) async fn settle_as(
+        &self,
+        caller: &Caller,
+        worker: Option<&Worker>,
+        topic: &str,
+        group: &str,
+        items: &[(Receipt, SettleKind)],
+    ) -> Result<(Position, Vec<Settlement>), Failure> {
         caller.require(Action::Consume, topic)?;
         check_group(group)?;
         // A leader of 0.5.0 would fail to decode these, or store them as values that it cannot read.
@@ -286,7 +298,10 @@ impl Queue {
             caller.check_lock(&self.catalog(), topic)?;
 
             let group = GroupName { topic: listing.id, name: group.to_owned() };
-            let reply = self.call(Call::Settle { group, items: items.to_vec() }, Outcome::Unknown).await;
+            let renews =
+                items.iter().any(|(_, kind)| matches!(kind, SettleKind::Extend | SettleKind::ExtendFor { .. }));
+            let renewer = if renews { worker.cloned().map(Box::new) } else { None };
+            let reply = self.call(Call::Settle { group, items: items.to_vec(), renewer }, Outcome::Unknown).await;
             let CallResponse::Settled(results) = reply.result? else { return Err(unexpected_response()) };
             Ok((reply.position, results))
         })

@@ -107,7 +107,7 @@ impl ServedCalls {
     ) -> Option<Work> {
         let kind = match &call {
             Call::Publish(_) | Call::Transaction { .. } => Kind::Publish,
-            Call::Settle { group, items } => {
+            Call::Settle { group, items, .. } => {
                 let is_foreign = |index: &usize| delivery_of(engine.base.state(), group, items[*index].0).is_none();
                 Kind::Settle { items: items.len(), foreign: (0..items.len()).filter(is_foreign).collect() }
             }
@@ -331,7 +331,7 @@ fn translate(engine: &mut Engine, slot: u64, call: Call) -> Option<Work> {
             engine.fail_call(slot, failure(&Refusal::UnknownTopic));
             None
         }
-        Call::Settle { group, items } => {
+        Call::Settle { group, items, .. } => {
             let needed = items.iter().map(|(_, kind)| kind.apply_version()).max().unwrap_or(0);
             if let Err(failure) = engine.base.check_version(needed) {
                 engine.fail_call(slot, failure);

@@ -1,6 +1,6 @@
 //! The HTTP and SQS workers of each group. They have no session, so the leader remembers who sent the receives that it answered.
 //!
-//! Nothing here is replicated, or affects a delivery. A new leader learns of each worker with its next receive.
+//! Nothing here is replicated, or affects a delivery. A new leader learns of each worker with its next receive or renewal.
 //!
 //! # Invariants
 //! 1. At most [`NAMES_MAX`] names are kept, as many again for receives that got leases, and [`HOLDERS_MAX`] holders. Further workers
@@ -12,6 +12,7 @@ use std::hash::{Hash, Hasher};
 
 use mortarmq_admin_api::{GroupStats, WorkerName, WorkerView};
 use mortarmq_calls::Worker;
+use mortarmq_shard::command::SettleItem;
 use mortarmq_shard::dead_letter::worker_group;
 use mortarmq_shard::names::source_name;
 use mortarmq_shard::queue::QUEUE_GROUP;
@@ -66,10 +67,10 @@ impl Workers {
         let name = hash(&worker.name);
         let leased_from = granted.first().map(|deliver| deliver.group);
         if let Some(id) = leased_from {
-            self.record_in(state, (id, name), worker, granted, now);
+            self.record_in(state, (id, name), worker, granted.iter().map(|it| (it.member, it.partition)), now);
         }
         for id in groups.filter(|id| Some(*id) != leased_from) {
-            self.record_in(state, (id, name), worker, &[], now);
+            self.record_in(state, (id, name), worker, std::iter::empty(), now);
         }
     }
 
@@ -78,11 +79,11 @@ impl Workers {
         state: &State,
         key: (GroupId, u64),
         worker: &Worker,
-        granted: &[DeliverEffect],
+        holders: impl ExactSizeIterator<Item = (MemberId, Partition)>,
         now: MonotonicTime,
     ) {
         // The idle workers of many tasks must leave room for the names of those that run a job.
-        let names_max = if granted.is_empty() { NAMES_MAX } else { 2 * NAMES_MAX };
+        let names_max = if holders.len() == 0 { NAMES_MAX } else { 2 * NAMES_MAX };
         if self.names.len() >= names_max && !self.names.contains_key(&key) {
             return;
         }
@@ -92,16 +93,14 @@ impl Workers {
         activity.polled_at = now;
         self.holder_count -= activity.holders.len();
 
-        activity.adds_until_prune = activity.adds_until_prune.saturating_sub(granted.len().max(1));
+        activity.adds_until_prune = activity.adds_until_prune.saturating_sub(holders.len().max(1));
         if activity.adds_until_prune == 0 {
             activity.holders.retain(|holder, _| is_live(state, key.0, *holder));
             activity.adds_until_prune = activity.holders.len();
         }
 
         let free = HOLDERS_MAX - self.holder_count - activity.holders.len();
-        for deliver in granted.iter().take(free) {
-            activity.holders.insert((deliver.member, deliver.partition), worker.port);
-        }
+        activity.holders.extend(holders.take(free).map(|holder| (holder, worker.port)));
         self.holder_count += activity.holders.len();
     }
 
@@ -151,6 +150,29 @@ impl<'a> Tally<'a> {
 }
 
 impl Consumers {
+    /// Learns who holds some leases, which an earlier leader may have granted.
+    pub(crate) fn note_renewal(&mut self, base: &Base, id: GroupId, worker: &Worker, items: &[SettleItem]) {
+        let (Some(dispatch), Some(group)) = (&mut self.dispatch, base.state().groups.get(&id)) else { return };
+        let partitions = base.state().topics[&group.topic].partitions.len();
+
+        let mut holders = BTreeSet::new();
+        for item in items.iter().filter(|item| item.partition.index() < partitions) {
+            let own = &group.partitions[item.partition.index()];
+            let deliveries = (0..u64::from(item.count))
+                .map(|offset| (item.first_seq.plus(offset), item.first_delivery.get() + offset));
+            for (seq, delivery) in deliveries {
+                let lease = own
+                    .lease_of(seq)
+                    .and_then(|entry| entry.lease())
+                    .filter(|lease| lease.delivery_id.get() == delivery);
+                holders.extend(lease.map(|lease| (own.granted(&lease).member, item.partition)));
+            }
+        }
+
+        let key = (id, hash(&worker.name));
+        dispatch.workers.record_in(base.state(), key, worker, holders.into_iter(), base.clock.last_turn());
+    }
+
     pub(crate) fn prune_workers(&mut self, base: &Base, now: Now) {
         if let Some(dispatch) = &mut self.dispatch {
             dispatch.workers.prune(base.state(), now.monotonic);

@@ -1,6 +1,6 @@
 //! Connects calls and streams to the subsystems that serve them.
 
-use mortarmq_calls::{Call, StreamOutput};
+use mortarmq_calls::{Call, Request, StreamOutput};
 use mortarmq_types::ShardId;
 
 use crate::api::announcement::Announcement;
@@ -202,9 +202,15 @@ impl Node {
         }
     }
 
-    fn serve_call(&mut self, now: Now, caller: Caller, call: Call, is_retry: bool) {
+    fn serve_call(&mut self, now: Now, caller: Caller, mut call: Call, is_retry: bool) {
+        let renewer = if let Call::Settle { renewer, .. } = &mut call { renewer.take() } else { None };
         match self.calls.served.begin(&mut self.engine, now, caller, call, self.cluster.transfers.is_transferring()) {
-            Some(Work::Request(to, request)) => self.admit_at(now, to, request),
+            Some(Work::Request(to, request)) => {
+                if let (Some(worker), Request::SettleGroup { group, items }) = (renewer, &request) {
+                    self.consumers.note_renewal(&self.engine.base, *group, &worker, items);
+                }
+                self.admit_at(now, to, request);
+            }
             Some(Work::Receive(slot, receive)) => {
                 self.consumers.admit_take(&mut self.engine, now, slot, receive, is_retry)
             }

@@ -34,6 +34,8 @@ pub struct Work<'a> {
     pub changes: &'a [LeaseChange<'a>],
     /// The worker's free slots, if it wants jobs.
     pub offer: Option<Offer<'a>>,
+    /// The sender, as operators see it.
+    pub worker: &'a Worker,
 }
 
 impl<'a> Work<'a> {
@@ -70,8 +72,6 @@ pub struct Offer<'a> {
     pub lease_ms: Option<u32>,
     /// How long to wait for a job. It must be 0 if the request also changes leases.
     pub wait_ms: u64,
-    /// The sender, as operators see it.
-    pub worker: &'a Worker,
 }
 
 /// The results of a worker's request.
@@ -152,7 +152,7 @@ impl Queue {
         let offered = work.offer.iter().flat_map(|offer| offer.topics).map(|(topic, _)| *topic);
         let is_shared = !by_topic.is_empty() && self.spans_shards(by_topic.keys().copied().chain(offered));
         let calls = by_topic.iter().map(|(topic, items)| async move {
-            let settle = self.settle_each(caller, topic, work.group_in(topic), items);
+            let settle = self.settle_each(caller, work, topic, items);
             let result = if is_shared { within_patience(settle).await } else { settle.await };
             (*topic, result.map(Vec::into_iter))
         });
@@ -170,11 +170,12 @@ impl Queue {
     async fn settle_each(
         &self,
         caller: &Caller,
+        work: Work<'_>,
         topic: &str,
-        group: &str,
         items: &[(Receipt, SettleKind)],
     ) -> Result<Vec<Result<Settlement, Failure>>, Failure> {
-        let refusal = match self.settle(caller, topic, group, items).await {
+        let group = work.group_in(topic);
+        let refusal = match self.settle_as(caller, Some(work.worker), topic, group, items).await {
             Ok((_, settlements)) => return Ok(settlements.into_iter().map(Ok).collect()),
             Err(failure) => failure,
         };

@@ -201,7 +201,7 @@ impl<'a> Search<'a, '_> {
             partition: None,
             style: LeaseStyle::Plain,
             keeps_order: false,
-            worker: Some(Box::new(offer.worker.clone())),
+            worker: Some(Box::new(work.worker.clone())),
             among: part.candidates.clone(),
             is_one_group: work.is_one_group,
         };

@@ -230,7 +230,7 @@ impl World {
                 (Caller::Nobody, SettleKind::Hide { for_ms: 0 })
             };
             let items = vec![(received.group.receipt(delivery), kind)];
-            self.call(caller, Call::Settle { group: received.group.clone(), items });
+            self.call(caller, Call::Settle { group: received.group.clone(), items, renewer: None });
         }
     }
 

@@ -183,7 +183,7 @@ impl World {
         if self.is_healing || !self.parents.rng.one_in(4) {
             self.parents.acked.insert((child.partition, child.seq));
             let items = vec![(group.receipt(child), SettleKind::Ack)];
-            self.call(Caller::Nobody, Call::Settle { group: group.clone(), items });
+            self.call(Caller::Nobody, Call::Settle { group: group.clone(), items, renewer: None });
         }
     }
 
@@ -279,7 +279,10 @@ impl World {
     }
 
     fn settle_parent(&mut self, caller: Caller, run: Run, kind: SettleKind) {
-        self.call(caller, Call::Settle { group: self.parents.queue(0), items: vec![(run.receipt, kind)] });
+        self.call(
+            caller,
+            Call::Settle { group: self.parents.queue(0), items: vec![(run.receipt, kind)], renewer: None },
+        );
     }
 
     fn note_children(&mut self, parent: Seq, children: impl IntoIterator<Item = Child>) {

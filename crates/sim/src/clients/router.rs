@@ -221,7 +221,7 @@ impl World {
                 _ => (Caller::Nobody, SettleKind::Ack),
             };
             let items = vec![(received.group.receipt(delivery), kind)];
-            self.call(caller, Call::Settle { group: received.group.clone(), items });
+            self.call(caller, Call::Settle { group: received.group.clone(), items, renewer: None });
         }
     }
 }

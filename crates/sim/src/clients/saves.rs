@@ -55,7 +55,10 @@ impl World {
 
         if let Some((_, receipt)) = earlier.filter(|(id, _)| *id < delivery.delivery_id) {
             let check = self.begin_check(job);
-            self.call(Caller::Save { check }, Call::Settle { group, items: vec![(receipt, save("stale"))] });
+            self.call(
+                Caller::Save { check },
+                Call::Settle { group, items: vec![(receipt, save("stale"))], renewer: None },
+            );
         }
     }
 

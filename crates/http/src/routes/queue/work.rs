@@ -175,7 +175,6 @@ pub(crate) async fn work(node: Context, body: RawBody, Headers(headers): Headers
         max_bytes: PAYLOAD_BYTES_MAX,
         lease_ms: terms.lease_ms,
         wait_ms: wait.ms,
-        worker: &worker,
     });
     if offer.is_none() && items.is_empty() {
         return Err(Refusal::parameter("nothing to do: send settle, receive or both"));
@@ -193,7 +192,7 @@ pub(crate) async fn work(node: Context, body: RawBody, Headers(headers): Headers
         }
     }
     let changes: Vec<_> = parsed.iter().flatten().cloned().collect();
-    let work = Work { group, is_one_group: on_dead == Some(false), changes: &changes, offer };
+    let work = Work { group, is_one_group: on_dead == Some(false), changes: &changes, offer, worker: &worker };
     let WorkDone { settlements, jobs, errors } = Box::pin(node.queue().work(&node.caller, work)).await?;
 
     let mut settlements = settlements.into_iter();

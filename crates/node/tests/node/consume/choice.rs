@@ -86,7 +86,7 @@ impl Tasks {
 
     fn ack(&mut self, Received { group, messages, .. }: Received) {
         let items: Vec<_> = messages.iter().map(|message| (group.receipt(message), SettleKind::Ack)).collect();
-        let call = self.call(Call::Settle { group, items });
+        let call = self.call(Call::Settle { group, items, renewer: None });
         let reply = self.rig.calls.remove(&call).expect("it is committed").result;
         assert_matches!(reply, Ok(CallResponse::Settled(all)) if all.iter().all(|it| *it == Settlement::Done));
     }

@@ -103,7 +103,7 @@ impl World {
     /// Sends settles in one call.
     pub(super) fn call_settle(&mut self, number: usize, said: Vec<PendingSettle>, singles: Vec<SingleSettle>) {
         let (group, items) = self.receipts(number, said[0].held.topic, singles);
-        let id = self.call(Caller::Client(Client::Consumer(number)), Call::Settle { group, items });
+        let id = self.call(Caller::Client(Client::Consumer(number)), Call::Settle { group, items, renewer: None });
         self.consumers[number].calls.get_or_insert_default().settles.insert(id, said);
     }
 

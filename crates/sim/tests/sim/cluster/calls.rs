@@ -77,7 +77,7 @@ impl Cluster {
 
     fn ack(&mut self, node: usize, Received { group, messages, .. }: &Received) -> u64 {
         let items = vec![(group.receipt(&messages[0]), SettleKind::Ack)];
-        self.sim.call(node, Call::Settle { group: group.clone(), items })
+        self.sim.call(node, Call::Settle { group: group.clone(), items, renewer: None })
     }
 
     fn settled(&mut self, id: u64) -> Vec<Settlement> {

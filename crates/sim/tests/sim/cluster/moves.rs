@@ -52,6 +52,7 @@ fn lease(fleet: &mut Fleet, topic: TopicIncarnation) -> Call {
     };
     let Ok(CallResponse::Received(received)) = fleet.ask(0, Call::Receive(receive)) else { panic!("no lease") };
     Call::Settle {
+        renewer: None,
         items: vec![(received.group.receipt(&received.messages[0]), SettleKind::Ack)],
         group: received.group,
     }

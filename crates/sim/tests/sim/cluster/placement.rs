@@ -276,7 +276,9 @@ impl Client {
         let Some(index) = number.checked_rem(self.leases.len()) else { return };
         let (group, receipt) = self.leases.remove(index);
         let what = format!("settle {index} {kind:?}");
-        self.record(what, &Call::Settle { group, items: vec![(receipt, kind)] }, |_, response| format!("{response:?}"));
+        self.record(what, &Call::Settle { group, items: vec![(receipt, kind)], renewer: None }, |_, response| {
+            format!("{response:?}")
+        });
 
         self.fleet.expect_within(20_000, |fleet| {
             fleet.shards().iter().all(|shard| {
