@@ -2,7 +2,7 @@
 #![no_main]
 #![allow(dead_code, reason = "the node and the storage tests use more of the included modules")]
 
-#[path = "../../crates/node/src/api/envelope.rs"]
+#[path = "../../crates/node/src/envelope.rs"]
 mod envelope;
 mod parsers;
 #[path = "../../crates/storage/src/verify/rig.rs"]

@@ -21,7 +21,7 @@ MESSAGE = {"payload": SECRET}
 T = "/v1/topics/{topic}"
 LEASE = {"topic": "{topic}", "receipt_handle": "0:0:1"}
 JOB_PATHS = ["/v1/jobs/{id}", T + "/jobs/{partition}/{offset}"]
-JOB_CHANGES = {"cancel": "", "reschedule": "delay_ms=60000", "retry": ""}
+JOB_CHANGES = {"cancel": "", "reschedule": "delay_ms=60000", "retry": "", "purge": ""}
 
 # The routes that read or change a queue's messages, or where they go, each with a query and a body. `{topic}` is the
 # queue, `{other}` is a topic of the intruder, and `{name}` is an exchange and a schedule.
@@ -34,8 +34,11 @@ GUARDED: dict[str, list[tuple[str, Any]]] = {
     f"GET {T}/trace": [("partition=0&sequence=1", None)],
     f"GET {T}/groups/{{group}}/keys": [("", None)],
     f"GET {T}/dlq": [("", None)],
+    **{f"GET {T}/{path}": [("", None), ("text=a", None)] for path in ("dlq/search", "dlq/count", "jobs/count")},
+    f"POST {T}/jobs/{{partition}}/{{offset}}/purge": [("", {})],
+    "GET /v1/jobs/count": [("task={topic}", None)],
     f"POST {T}/dlq": [("", {"action": "redrive"}), ("", {"action": "purge"})],
-    f"GET {T}/jobs": [("state=running", None), ("state=dead", None)],
+    f"GET {T}/jobs": [("state=running", None), ("state=dead", None), ("order=newest", None)],
     f"GET {T}/jobs/{{partition}}/{{offset}}": [("", None), ("wait=10ms", None)],
     f"POST {T}/jobs/{{partition}}/{{offset}}/retry": [("", {}), ("from_step=step", {})],
     f"GET {T}/jobs/{{partition}}/{{offset}}/saved": [("", None)],

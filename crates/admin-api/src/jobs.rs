@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use crate::job_state::StateFields;
-use crate::{ErrorBody, JobState, Message, MessageLocation, TraceStanding, WaitView, WorkerName};
+use crate::{ErrorBody, JobState, Message, MessageLocation, Skipped, TraceStanding, WaitView, WorkerName};
 
 /// The status of a job.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize, ToSchema)]
@@ -59,6 +59,10 @@ pub struct JobView {
     /// The dead letter of a dead job, unless an SQS redrive policy has moved it to another queue.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub dead_letter: Option<MessageLocation>,
+    /// Whether a dead job cannot be retried, because its dead letter was purged, consumed or forwarded. Counts and searches have it as dropped.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    #[schema(required = false)]
+    pub purged: bool,
     /// Up to ten other groups in which the message is unsettled, and links that copy it.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub others: Vec<TraceStanding>,
@@ -107,13 +111,18 @@ pub struct ListedJob {
     pub message: Option<Message>,
 }
 
-/// One page of a group's jobs in one state.
+/// One page of a list or a search.
 #[derive(Clone, Debug, Default, Deserialize)]
 pub struct JobPage {
-    /// The jobs, ordered by partition and sequence. A page before the last can be short or empty.
+    /// The jobs. A page before the last can be short or empty.
     pub jobs: Vec<ListedJob>,
     /// The `page_token` of the next page; empty after the last.
     pub next_page_token: String,
+    /// The number of messages that a search has read for this page. A list has none.
+    pub searched: Option<u64>,
+    /// The reasons why a match may be missing.
+    #[serde(default)]
+    pub skipped: Vec<Skipped>,
 }
 
 /// The results of a change of many jobs.

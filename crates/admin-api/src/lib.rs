@@ -25,6 +25,7 @@ mod plans;
 mod retries;
 mod schedules;
 mod schemas;
+mod search;
 mod shards;
 mod sqs;
 mod stats;
@@ -71,6 +72,7 @@ pub use plans::{LargeFamily, PlanSteps, PlanView, RebalanceRequest, StepView};
 pub use retries::total_backoff_ms;
 pub use schedules::{ScheduleMessage, SchedulePage, ScheduleStats, ScheduleView};
 pub use schemas::{JsonText, SchemaHistory, SchemaVersion};
+pub use search::{ErrorGroup, ErrorText, JobCount, JobCriteria, Skipped, TAGS_HEADER, parse_tags};
 pub use shards::{
     AddShardsRequest, MovePhase, MoveReplicaRequest, MoveTopicRequest, RecoverShardRequest, ShardPosition, ShardView,
     ShardsView, TopicMoveView,

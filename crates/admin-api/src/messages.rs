@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use crate::job_state::{JobState, StandingFields};
+use crate::search::JobCriteria;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
@@ -133,6 +134,10 @@ pub struct DeadLetterRequest {
     /// Only dead letters with this reason: `lease_expired`, `nacked`, `consumer_lost`, `rejected`, `ttl` or `overflow`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub reason: Option<String>,
+    /// Only dead letters that meet these conditions. Those on a text need the `read` grant.
+    #[serde(default, skip_serializing_if = "JobCriteria::is_empty")]
+    #[schema(required = false)]
+    pub filter: JobCriteria,
     /// At most this many.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub limit: Option<u64>,

@@ -66,7 +66,7 @@ pub struct JobCounts {
     pub dead: u64,
     /// Jobs that were canceled since the task exists.
     pub canceled: u64,
-    /// Jobs that were dropped for another reason since the task exists.
+    /// Jobs that were dropped for another reason since the task exists, including dead ones that were purged.
     pub dropped: u64,
 }
 
@@ -94,8 +94,12 @@ pub struct TaskActivity {
 /// The commonest error among the recent failures of a task. Errors that differ only in numbers and ids count as one.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize, ToSchema)]
 pub struct CommonError {
-    /// The start of the first line of its latest occurrence.
+    /// The line that names its latest occurrence.
     pub text: String,
+    /// Its group, as the filter `error_group` takes it.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    #[schema(required = false)]
+    pub group: String,
     /// The number of recent failures with this error.
     pub count: u64,
     /// The number of recent failures that were compared.

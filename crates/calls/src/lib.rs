@@ -37,7 +37,8 @@ pub use admin::operations::{self, AdminOperation, DeadLetterOperation, Operation
 pub use admin::plans::{FamilyLoad, NewPlan};
 pub use admin::queries::{self, Audience, Query, TopicSelection, TypedQuery};
 pub use admin::schedules::{ScheduleChange, ScheduleList, ScheduleSelection, ScheduleStatus};
-pub use admin::tasks::{Stall, TaskFindings, TaskSelection, WaitingParent, WorkerPart};
+pub use admin::search::{Search, SearchCursor, SearchGoal, SearchMatch, SearchScope, SearchStart, SearchStep};
+pub use admin::tasks::{Stall, TaskFindings, TaskSelection, TaskWalk, WaitingParent, WorkerPart};
 pub use admin::views::{
     DeadLetterView, DeadLettersView, PeekView, PeekedMessage, QueueView, TopicsView, exchange_view, remove_error_texts,
 };

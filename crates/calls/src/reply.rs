@@ -165,6 +165,7 @@ responses! {
         OpenCancels(Vec<crate::OpenCancel>),
         Signals(crate::JobSignals),
         Events(crate::JobEvents),
+        Search(Box<crate::SearchStep>),
     }
     other {
         /// The operation has no result to describe.

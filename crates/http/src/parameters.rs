@@ -99,14 +99,17 @@ impl Parameters {
     /// # Errors
     /// An invalid percent escape.
     pub(crate) fn bytes(&self, name: &str) -> Result<Option<Vec<u8>>, Refusal> {
-        let broken = || Refusal::parameter(format!("{name} has an invalid percent escape; write % as %25"));
-        self.values(name).next().map(|value| decode(value).ok_or_else(broken)).transpose()
+        self.values(name).next().map(|value| bytes_of(name, value)).transpose()
     }
 
     /// As [`Self::bytes`], for a value that must be UTF-8.
     pub(crate) fn text(&self, name: &str) -> Result<Option<String>, Refusal> {
-        let invalid = |_| Refusal::parameter(format!("{name} is not valid UTF-8; send percent-encoded UTF-8"));
-        self.bytes(name)?.map(|bytes| String::from_utf8(bytes).map_err(invalid)).transpose()
+        self.bytes(name)?.map(|bytes| text_of(name, bytes)).transpose()
+    }
+
+    /// All values of a parameter that may be repeated, each as in [`Self::text`].
+    pub(crate) fn texts(&self, name: &str) -> Result<Vec<String>, Refusal> {
+        self.values(name).map(|value| text_of(name, bytes_of(name, value)?)).collect()
     }
 
     /// As [`Self::number`], but an empty value counts as none.
@@ -161,6 +164,15 @@ impl Parameters {
             Some(word) => Err(Refusal::parameter(format!("{name}={word} is invalid: expected true or false"))),
         }
     }
+}
+
+fn bytes_of(name: &str, value: &str) -> Result<Vec<u8>, Refusal> {
+    decode(value).ok_or_else(|| Refusal::parameter(format!("{name} has an invalid percent escape; write % as %25")))
+}
+
+fn text_of(name: &str, bytes: Vec<u8>) -> Result<String, Refusal> {
+    String::from_utf8(bytes)
+        .map_err(|_| Refusal::parameter(format!("{name} is not valid UTF-8; send percent-encoded UTF-8")))
 }
 
 /// Decodes `application/x-www-form-urlencoded` text into bytes; `None` for a broken escape.

@@ -115,7 +115,9 @@ impl RouteInputs {
 
         let id = operation.operation_id.unwrap_or_default();
         let is_strict = method != Method::GET
-            || matches!(id.as_str(), "consume" | "job" | "job_by_id" | "list_jobs" | "peek" | "list_dead_letters");
+            || matches!(id.as_str(), "consume" | "job" | "job_by_id" | "list_jobs" | "peek" | "list_dead_letters")
+            || id.starts_with("count_")
+            || id.starts_with("search_");
         Self { method, parameters, headers, has_body: operation.request_body.is_some(), is_ack: id == "ack", is_strict }
     }
 

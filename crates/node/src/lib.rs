@@ -6,7 +6,9 @@
 //!
 //! Each module imports only those listed before it:
 //!
+//! - `envelope`: the record of a dead letter.
 //! - `history`: the summaries of a job's ledger events, which the read pool builds.
+//! - `search`: the read pool's part of a search, and the groups of errors.
 //! - `api`: inputs ([`Request`], [`Query`], [`AdminOperation`]) and [`Output`]s (disk writes, reads, responses, deliveries).
 //! - `base`: the configuration, the state machine, the Raft replica, the clock, the node's role and the output queue.
 //! - `connections`: the order of responses, and subscriptions.
@@ -39,6 +41,7 @@ mod consume;
 mod dead_letters;
 pub mod drive;
 mod engine;
+mod envelope;
 mod history;
 mod host;
 mod links;
@@ -46,6 +49,7 @@ mod moves;
 mod node;
 mod read;
 mod schedules;
+mod search;
 mod tasks;
 mod waiting;
 mod write;
@@ -88,4 +92,5 @@ pub use mortarmq_wire::{ErrorCode, Outcome};
 pub use node::Node;
 pub use node::inspect::Gauges;
 pub use node::recovery::NodeRecovery;
+pub use search::{Scanned, SearchRead};
 pub use waiting::{Diagnosis, Wait, WaitReason};

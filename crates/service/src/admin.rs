@@ -7,6 +7,7 @@ use mortarmq_calls::{
     QueryReply, QueryResponse, ScheduleSelection, TaskFindings, TaskSelection, TopicSelection, TypedQuery,
     remove_error_texts,
 };
+use mortarmq_shard::Rule;
 use mortarmq_types::Position;
 use mortarmq_wire::{ErrorCode, Outcome};
 use tokio::sync::{Semaphore, SemaphorePermit};
@@ -25,6 +26,8 @@ pub(crate) struct Slots {
     surveys: Semaphore,
     /// Other queries. A response may hold 4 MiB of messages.
     queries: Semaphore,
+    /// The steps of searches, which wait for one another in their shard.
+    searches: Semaphore,
     operations: Semaphore,
     /// The share of `operations` that slow redrives of owners and changes of jobs can occupy, so that an admin can always act.
     pub(crate) owners: Semaphore,
@@ -37,6 +40,7 @@ impl Slots {
         Self {
             surveys: Semaphore::new(4),
             queries: Semaphore::new(32),
+            searches: Semaphore::new(4),
             operations: Semaphore::new(64),
             owners: Semaphore::new(32),
             workers: Semaphore::new(256),
@@ -169,6 +173,15 @@ impl Queue {
         if let AdminOperation::ChangeTopic { topic, settings } = &mut operation {
             self.authorize_dead_letter_change(caller, topic, settings).await?;
         }
+        if let AdminOperation::DeadLetters(selection) = &operation
+            && !selection.criteria.is_empty()
+        {
+            self.require(Rule::Searches)?;
+            // The count of a dry run would reveal the contents.
+            if selection.criteria.needs_read() {
+                caller.require(Action::Read, &selection.topic)?;
+            }
+        }
 
         let audit = Audit::from_operation(&caller.rights, &operation);
         self.run_operation(operation, audit).await
@@ -208,7 +221,12 @@ impl Queue {
                 | Query::Stats { topic: None }
                 | Query::Balance { topic: None }
         );
-        let _slot = if is_survey { &self.slots.surveys } else { &self.slots.queries }.acquire().await;
+        let slots = match query {
+            Query::Search(_) => &self.slots.searches,
+            _ if is_survey => &self.slots.surveys,
+            _ => &self.slots.queries,
+        };
+        let _slot = slots.acquire().await;
 
         let submit = |responder| match is_partial {
             true => self.backend.submit_partial(query, responder),

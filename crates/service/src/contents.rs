@@ -70,5 +70,3 @@ pub fn without_blind_copies(body: &RecordBody<'_>) -> Option<Vec<u8>> {
 
 /// The prefix of the broker's own headers.
 pub const RESERVED_PREFIX: &str = "mortarmq-";
-/// The header with the properties of an AMQP message, as its publisher encoded them.
-pub const PROPERTIES_HEADER: &str = "mortarmq-amqp";

@@ -43,8 +43,8 @@ pub use exchanges::{
     CreatedExchange, DefinedExchange, Page, RouteEntry, VisibleExchanges, check_binding, check_exchange,
 };
 pub use jobs::{
-    JOBS_AT_ONCE, JobCursor, JobList, JobSelection, ListedJob, Postponed, Progress, RunningJob, SignalOutcome,
-    TaskJobSelection, TaskJobs, TreeCancel, Wake,
+    Among, JOBS_AT_ONCE, JobCursor, JobList, JobSearch, JobSelection, ListedJob, Postponed, Progress, RunningJob,
+    SearchPosition, Searched, SignalOutcome, TaskChoice, TaskJobSelection, TaskJobs, TreeCancel, Wake,
 };
 pub use limits::{Limits, Permit};
 pub use links::Parent;

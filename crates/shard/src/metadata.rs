@@ -28,6 +28,8 @@ pub fn split_value<'a>(value: &'a [u8], length: Option<&[u8]>) -> (&'a [u8], &'a
     parts.filter(|(metadata, _)| metadata.contains(&0)).unwrap_or((&[], value))
 }
 
+/// The header with the properties of an AMQP message, as its publisher encoded them.
+pub const PROPERTIES_HEADER: &str = "mortarmq-amqp";
 /// The header with the length of the AMQP properties at the start of the value, in decimal.
 pub const PROPERTY_BYTES_HEADER: &str = "mortarmq-amqp-bytes";
 /// The header with the length of the SQS attributes at the start of the value, in decimal.

@@ -275,6 +275,11 @@ rules! {
     /// Before, the ledger had no event for the cancel of a running job until its lease ended.
     RunningCancelIsRecorded, since 6;
 
+    // Version 6: searches.
+
+    /// Before, no leader searched jobs, purged a single one, or selected dead letters by their contents.
+    Searches, since 6;
+
     // Version 6: safe defaults.
 
     /// Before, outside the preset `jobs`, the default retention dropped the messages that waited for their first consumer. So it did

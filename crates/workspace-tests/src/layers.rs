@@ -44,5 +44,5 @@ fn first_name(path: &str) -> &str {
 }
 
 /// From the lowest layer to the highest.
-const ORDER: &str = "history api base connections read write engine consume links dead_letters moves schedules waiting \
-                     tasks cluster admin calls host node drive";
+const ORDER: &str = "envelope history search api base connections read write engine consume links dead_letters moves \
+                     schedules waiting tasks cluster admin calls host node drive";

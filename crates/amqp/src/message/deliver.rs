@@ -3,10 +3,11 @@
 use std::borrow::Cow;
 
 use mortarmq_calls::Delivery;
-use mortarmq_service::contents::{PROPERTIES_HEADER, RESERVED_PREFIX, stored_body};
+use mortarmq_service::contents::{RESERVED_PREFIX, stored_body};
 use mortarmq_shard::dead_letter::Header;
 use mortarmq_shard::deaths::{DEATHS_HEADER, Deaths};
 use mortarmq_shard::exchange::{EXCHANGE_HEADER, ROUTING_KEY_HEADER};
+use mortarmq_shard::metadata::PROPERTIES_HEADER;
 use mortarmq_shard::metadata::{ATTRIBUTE_BYTES_HEADER, PROPERTY_BYTES_HEADER, split_value};
 use mortarmq_types::Cause;
 use mortarmq_wire::RecordBody;

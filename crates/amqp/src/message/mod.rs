@@ -12,7 +12,8 @@ mod table;
 mod text;
 
 pub use deliver::{Delivered, Source};
-pub use mortarmq_service::contents::{Contents, PROPERTIES_HEADER};
+pub use mortarmq_service::contents::Contents;
+pub use mortarmq_shard::metadata::PROPERTIES_HEADER;
 pub use properties::Properties;
 pub(crate) use publish::DIGESTS_MAX;
 pub use publish::{Encoded, Publish};

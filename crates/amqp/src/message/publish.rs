@@ -3,9 +3,10 @@
 use std::borrow::Cow;
 
 use bytes::{BufMut, BytesMut};
-use mortarmq_service::contents::{PROPERTIES_HEADER, RESERVED_PREFIX};
+use mortarmq_service::contents::RESERVED_PREFIX;
 use mortarmq_shard::deaths::{BCC_HEADER, CC_HEADER, PRIORITY_HEADER};
 use mortarmq_shard::exchange::{EXCHANGE_HEADER, OMITTED_HEADER, ROUTING_KEY_HEADER, ROUTING_KEYS_MAX, header_digest};
+use mortarmq_shard::metadata::PROPERTIES_HEADER;
 use mortarmq_shard::metadata::PROPERTY_BYTES_HEADER;
 use mortarmq_wire::frame::{MAX_HEADERS_LEN, MAX_VALUE_LEN};
 

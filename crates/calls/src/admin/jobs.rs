@@ -43,6 +43,20 @@ pub enum JobFilter {
     Pending,
 }
 
+impl JobFilter {
+    /// The state of the listed jobs.
+    #[must_use]
+    pub const fn state(self) -> JobState {
+        match self {
+            Self::Delayed => JobState::Delayed,
+            Self::Retrying => JobState::Retrying,
+            Self::Running => JobState::Running,
+            Self::Dead => JobState::Dead,
+            Self::Pending => JobState::Pending,
+        }
+    }
+}
+
 /// A part of a list of jobs.
 #[derive(Clone, Debug, Deserialize, Serialize)]
 pub struct JobPositions {
@@ -95,6 +109,14 @@ pub struct JobResponse {
     /// After a change, whether the job is known to have had no delivery, and so has no children.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub has_never_run: bool,
+}
+
+impl JobResponse {
+    /// The dead letter that holds a copy of the job's message, because the job has become it or was redriven from it.
+    #[must_use]
+    pub fn dead_letter(&self) -> Option<Seq> {
+        self.view.dead_letter.as_ref().map(|at| Seq::new(at.sequence)).or(self.redriven_from)
+    }
 }
 
 /// The values that a job has saved.

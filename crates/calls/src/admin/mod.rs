@@ -11,6 +11,7 @@ pub mod operations;
 pub(crate) mod plans;
 pub mod queries;
 pub(crate) mod schedules;
+pub(crate) mod search;
 pub(crate) mod table;
 pub(crate) mod tasks;
 pub(crate) mod views;

@@ -91,6 +91,12 @@ table! {
         },
     }
 
+    /// Drops the dead letter of one job, without waiting for another purge. Needs apply version 6.
+    PurgeJob { job: JobAddress, dead_letter: Seq } -> DeadLetterCounts {
+        target: Target::Topic(&job.topic),
+        audit: logged("purge job", json!({"group": job.group, "partition": job.partition, "sequence": job.seq})),
+    }
+
     /// Changes a topic's settings or adds partitions. The settings are those in the options of a DECLARE.
     ChangeTopic { topic: String, settings: Settings } -> TopicView {
         target: Target::TopicSettings(topic, settings),
@@ -278,6 +284,9 @@ pub struct DeadLetterOperation {
     pub sequences: Vec<Seq>,
     /// Only dead letters with this reason, as it is named in their envelope.
     pub reason: Option<String>,
+    /// Only dead letters that meet these. They need apply version 6, because an older leader would ignore them.
+    #[serde(default, skip_serializing_if = "mortarmq_admin_api::JobCriteria::is_empty")]
+    pub criteria: mortarmq_admin_api::JobCriteria,
     /// Maximum number of dead letters.
     pub limit: Option<u64>,
     /// Maximum number per second; never 0.

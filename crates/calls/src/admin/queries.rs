@@ -172,6 +172,12 @@ table! {
         target: Target::Topic(&first.topic), audience: Audience::AnyGrant
     }
 
+    /// One step of a search. Needs apply version 6.
+    Search(search: Box<crate::Search>) -> Box<crate::SearchStep> {
+        target: Target::Topic(&search.topic),
+        audience: if search.needs_read() { Audience::Readers } else { Audience::AnyGrant }
+    }
+
     /// Those of some jobs that may have been canceled, found without a disk read. `of` names their topic and group.
     MaybeCanceled { of: JobAddress, jobs: Vec<(Partition, Seq)> } -> JobPositions {
         target: Target::Topic(&of.topic), audience: Audience::AnyGrant

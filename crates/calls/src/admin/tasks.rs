@@ -2,9 +2,11 @@
 
 use std::collections::BTreeSet;
 
-use mortarmq_admin_api::{FindingsView, TaskOrder, TaskWorker};
+use mortarmq_admin_api::{FindingsView, JobCounts, TaskOrder, TaskWorker};
 use mortarmq_types::{Partition, Seq, TopicIncarnation};
 use serde::{Deserialize, Serialize};
+
+use crate::JobFilter;
 
 /// The tasks that a query covers, and those that it lists.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
@@ -19,6 +21,42 @@ pub struct TaskSelection {
     /// The most tasks that each shard lists.
     pub limit: usize,
     pub includes_history: bool,
+    /// Asks only for the names and job counts of some tasks, without totals. A leader of 0.5.0 ignores it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub walk: Option<TaskWalk>,
+}
+
+/// The next tasks that a list or a search of jobs visits, in the order of their names.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
+pub struct TaskWalk {
+    /// The lowest name, in lower case.
+    pub from: String,
+    /// The only names; empty for any.
+    pub names: BTreeSet<String>,
+    /// A state in which each task must have a job.
+    pub having: Option<JobFilter>,
+    /// The most tasks that each shard lists.
+    pub limit: usize,
+}
+
+impl TaskWalk {
+    /// Whether the walk visits a task, apart from its limit.
+    #[must_use]
+    pub fn includes(&self, name: &str, jobs: impl FnOnce() -> JobCounts) -> bool {
+        (self.names.is_empty() || self.names.contains(name))
+            && name.to_ascii_lowercase() >= self.from
+            && self.having.is_none_or(|filter| count_of(jobs(), filter) > 0)
+    }
+}
+
+const fn count_of(jobs: JobCounts, filter: JobFilter) -> u64 {
+    match filter {
+        JobFilter::Pending => jobs.pending,
+        JobFilter::Delayed => jobs.delayed,
+        JobFilter::Retrying => jobs.retrying,
+        JobFilter::Running => jobs.running,
+        JobFilter::Dead => jobs.dead,
+    }
 }
 
 /// What one shard knows of a worker.

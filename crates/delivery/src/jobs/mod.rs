@@ -201,6 +201,13 @@ impl GroupPartition {
         self.entries.lease(seq).is_some_and(|lease| lease.mode == LeaseMode::CanceledAfterRun)
     }
 
+    /// The number of messages that are [canceled](JobState::Canceled), and whose leases have not ended yet.
+    #[must_use]
+    pub fn canceled_leases(&self) -> u64 {
+        // A cancel allocates `jobs`, so most groups need no search.
+        if self.jobs.is_none() { 0 } else { self.leases().filter(|(_, lease)| lease.is_canceled()).count() as u64 }
+    }
+
     fn cancel_lease(&mut self, seq: Seq, mode: LeaseMode) -> bool {
         let lease = self.entries.lease(seq).filter(|lease| !lease.is_canceled() && !self.is_repositioning());
         let Some(lease) = lease else { return false };

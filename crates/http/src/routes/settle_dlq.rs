@@ -7,9 +7,10 @@ use mortarmq_admin_api::{Committed, DeadLetterCounts, DeadLetterRequest};
 use mortarmq_calls::{DeadLetterOperation, operations};
 use mortarmq_types::{Partition, Seq};
 
+use super::jobs::filter::criteria_of;
 use crate::body::JsonBody;
 use crate::intake::Context;
-use crate::parameters::Segments;
+use crate::parameters::{Parameters, Segments};
 use crate::refusal::Refusal;
 use crate::response::{RouteResult, change, committed, json};
 
@@ -21,8 +22,13 @@ use crate::response::{RouteResult, change, committed, json};
 pub(crate) async fn answer(
     node: Context,
     Segments(topic): Segments<String>,
+    parameters: Parameters,
     JsonBody(request): JsonBody<DeadLetterRequest>,
 ) -> RouteResult {
+    if !criteria_of(&parameters)?.is_empty() {
+        return Err(Refusal::parameter("send the filter in the body, as the object `filter`; nothing was changed"));
+    }
+
     let (position, view) = change(&node, operations::DeadLetters { selection: selection(request, topic)? }).await?;
     json(&committed(position, view))
 }
@@ -54,6 +60,7 @@ fn selection(request: DeadLetterRequest, topic: String) -> Result<DeadLetterOper
             .map(DeadLetterRequest::parse_reason)
             .transpose()
             .map_err(Refusal::parameter)?,
+        criteria: request.filter,
         limit: request.limit,
         rate: request.rate,
         wait_ms: request.wait_ms,

@@ -1,9 +1,12 @@
-//! `jobs`: status, result, list, cancel, reschedule, run, retry, signal and events.
+//! `jobs`: status, result, list, count, cancel, reschedule, run, retry, purge, signal and events.
 
 mod awaited;
+mod count;
 mod details;
 mod events;
+pub(crate) mod filter;
 mod list;
+mod matches;
 mod signal;
 mod target;
 
@@ -23,7 +26,7 @@ use crate::errors::Failure;
 use crate::output::{Cell, RowArgs, Rows, json_for_terminal, note, note_wait, one_line, utc, warn};
 use crate::values::period;
 
-/// Inspect, list, follow, signal, cancel, reschedule or retry jobs
+/// Find, inspect, follow, signal, cancel, retry or purge jobs
 ///
 /// A job is pending, delayed, retrying or running, and ends done, dead, canceled or dropped. Name it by its id, or by its topic,
 /// partition and sequence. Columns: group, state, due, attempts, reason (why it waits, or why it was dropped or is dead), last_error,
@@ -31,6 +34,9 @@ use crate::values::period;
 ///
 /// In a pipe and in JSON, the column state has scheduled for delayed and retrying, leased for running, and acked for done. It is
 /// settled if the job has ended and its history is gone, and unreadable if its record is corrupt.
+///
+/// A change takes up to 1,000 ids, or a filter for the jobs of tasks. With a filter, it changes all matches and prints the columns
+/// matched, changed and failed.
 #[derive(Debug, clap::Subcommand)]
 #[command(after_help = "Examples:\n  \
     mortarmq jobs list --state dead\n  \
@@ -55,10 +61,13 @@ pub(crate) enum Command {
         args: Args,
     },
     List(list::Args),
+    Count(count::Args),
     /// Drop a waiting job and its children, so that its group never delivers it
     ///
-    /// Fails if the job has ended, unless it is already canceled, or is running, unless --running is given. Takes up to 1,000 ids.
-    #[command(after_help = "Examples:\n  mortarmq jobs cancel orders 0 41")]
+    /// Fails if the job has ended, unless it is already canceled, or is running, unless --running is given.
+    #[command(
+        after_help = "Examples:\n  mortarmq jobs cancel orders 0 41\n  mortarmq jobs cancel --tag customer:42 --running"
+    )]
     Cancel {
         /// Also cancel a job that is running; its worker stops it after its next renewal
         #[arg(long)]
@@ -70,36 +79,34 @@ pub(crate) enum Command {
         #[arg(long, conflicts_with = "children")]
         no_children: bool,
         #[command(flatten)]
-        args: Args,
+        args: matches::Args,
     },
     /// Give a waiting job a new delay
-    ///
-    /// Takes up to 1,000 ids.
     #[command(after_help = "Examples:\n  mortarmq jobs reschedule orders 0 41 --delay 2h")]
     Reschedule {
         /// The new delay, counted from now, such as 30s
         #[arg(long, value_name = "MS", value_parser = units::milliseconds)]
         delay: u64,
         #[command(flatten)]
-        args: Args,
+        args: matches::Args,
     },
     /// End a job's delay or backoff now
-    ///
-    /// Takes up to 1,000 ids.
     #[command(after_help = "Examples:\n  mortarmq jobs run orders 0 41")]
-    Run(Args),
+    Run(matches::Args),
     /// Run a dead job again, with new attempts
-    ///
-    /// Takes up to 1,000 ids.
     #[command(after_help = "Examples:\n  mortarmq jobs retry 5f0c9a1e-73b2-8d41-96e0-c4a81f27b935\n  \
-        mortarmq jobs retry orders 0 41 --from-step charge")]
+        mortarmq jobs retry orders 0 41 --from-step charge\n  \
+        mortarmq jobs retry --task shop.sync --error \"KeyError: 'currency'\" --dry-run")]
     Retry {
         /// Run this saved step and all later ones again
         #[arg(long, value_name = "NAME")]
         from_step: Option<String>,
         #[command(flatten)]
-        args: Args,
+        args: matches::Args,
     },
+    /// Drop a dead job permanently, so that it cannot be retried
+    #[command(after_help = "Examples:\n  mortarmq jobs purge --task shop.sync --error 'answered 410'")]
+    Purge(matches::Args),
     Signal(signal::Args),
     Events(events::Args),
 }
@@ -114,27 +121,35 @@ struct Outcome {
 
 /// Runs the subcommand.
 pub(crate) fn run(command: &Command) -> Result<(), Failure> {
-    let reschedule = |delay_ms: u64| Change { verb: "reschedule", body: json!({"delay_ms": delay_ms}) };
+    let reschedule = |delay_ms: u64, states| Change { verb: "reschedule", body: json!({"delay_ms": delay_ms}), states };
     match command {
         Command::Status(args) => print_status(&Target::new(args)?, args.rows),
         Command::Result { timeout, args } => print_result(&Target::new(args)?, *timeout),
         Command::List(args) => list::run(args),
+        Command::Count(args) => count::run(args),
         Command::Signal(args) => signal::run(args),
         Command::Events(args) => events::run(args),
         Command::Cancel { running, children, no_children, args } => {
             let children = (*children || *no_children).then_some(*children);
-            change(args, Change { verb: "cancel", body: json!({"running": running, "children": children}) })
+            let states: &[_] = if *running { &UNFINISHED } else { &UNFINISHED[..3] };
+            change(args, Change { verb: "cancel", body: json!({"running": running, "children": children}), states })
         }
-        Command::Reschedule { delay, args } => change(args, reschedule(*delay)),
-        Command::Run(args) => change(args, reschedule(0)),
+        Command::Reschedule { delay, args } => change(args, reschedule(*delay, &UNFINISHED[..3])),
+        Command::Run(args) => change(args, reschedule(0, &UNFINISHED[..2])),
         Command::Retry { from_step, args } => {
             let body = from_step.as_ref().map_or_else(|| json!({}), |step| json!({"from_step": step}));
-            change(args, Change { verb: "retry", body })
+            change(args, Change { verb: "retry", body, states: &["dead"] })
         }
+        Command::Purge(args) => change(args, Change { verb: "purge", body: json!({}), states: &["dead"] }),
     }
 }
 
-fn change(args: &Args, change: Change) -> Result<(), Failure> {
+fn change(args: &matches::Args, change: Change) -> Result<(), Failure> {
+    if let Some(filter) = args.filter(&change)? {
+        return matches::change_all(args, filter, &change);
+    }
+
+    let args = &args.named;
     let Some(results) = target::change_many(args, &change)? else {
         return print_one(&Target::new(args)?.change(&change)?, None, None, args.rows);
     };
@@ -247,7 +262,9 @@ fn print_one(
         let id = successor.id.as_ref().map_or_else(String::new, |id| format!(", job {}", one_line(id)));
         note(format_args!("  superseded by sequence {}{id}", successor.sequence));
     }
-    if let (Some(id), Some(_)) = (&job.id, &job.dead_letter) {
+    if job.purged {
+        note("  its dead letter is gone, so it cannot be retried");
+    } else if let (Some(id), Some(_)) = (&job.id, &job.dead_letter) {
         note(one_line(&format!("  run it again: mortarmq jobs retry {id} --group={}", job.group)));
     }
     note_children(job);
@@ -315,5 +332,7 @@ const COLUMNS: [&str; 15] = [
     "ended",
     "progress",
 ];
+/// The states of the jobs that can be made due, then also of those that can be postponed, and last that of those that can be stopped.
+const UNFINISHED: [&str; 4] = ["delayed", "retrying", "pending", "running"];
 /// The wait of one request, well within the timeout of a response.
 const POLL: Duration = Duration::from_secs(5);

@@ -140,6 +140,15 @@ impl<W: Write> Rows<W> {
         }
     }
 
+    /// As [`Self::push`], for a row of which only the first `known` cells were read. JSON omits the others, because `null` would say
+    /// that they are empty.
+    pub(crate) fn push_partial(&mut self, row: Vec<Cell>, known: usize) -> Result<(), Failure> {
+        match self.form {
+            Form::Json => self.write(&json_line(row.into_iter().take(known), &self.columns)),
+            Form::Tsv { .. } | Form::StreamedTable | Form::Markdown | Form::Table => self.push(row),
+        }
+    }
+
     /// Prints any buffered rows, and the header if there were no rows.
     ///
     /// # Errors

@@ -43,6 +43,8 @@ pub(crate) struct Admin {
     history_reads: BTreeMap<u64, jobs::PendingHistory>,
     /// Lists of jobs that wait for index entries, by read ticket.
     lists: BTreeMap<u64, jobs::PendingList>,
+    /// Steps of searches, by read ticket.
+    searches: BTreeMap<u64, jobs::PendingSearch>,
     /// Seeks by time that wait for a disk read: the query and the group, by read ticket.
     seeking: BTreeMap<u64, (u64, GroupId)>,
     pub(crate) waiters: jobs::JobWaiters,

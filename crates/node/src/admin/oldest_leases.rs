@@ -64,10 +64,15 @@ impl OldestLeases {
     pub(crate) fn hanging(&self, id: GroupId, group: &Group, now: MonotonicTime) -> Option<(HeldLease, u64)> {
         let watch = self.groups.get(&id)?;
         let held_ms = now.since_ms(watch.oldest_since);
-        let oldest = watch.oldest.filter(|_| held_ms >= HANGING_MS.max(2 * watch.usual_ms(now)))?;
+        let oldest = watch.oldest.filter(|_| held_ms >= self.hanging_ms(id, now))?;
 
         let lease = group.partitions[oldest.partition.index()].lease_of(oldest.seq)?.lease()?;
         (lease.delivery_id == oldest.delivery_id).then_some((oldest, held_ms / 1000))
+    }
+
+    /// The time from which a lease of a group seems to hang.
+    pub(crate) fn hanging_ms(&self, id: GroupId, now: MonotonicTime) -> u64 {
+        HANGING_MS.max(2 * self.groups.get(&id).map_or(0, |watch| watch.usual_ms(now)))
     }
 
     /// Returns the steps that it took.

@@ -47,6 +47,8 @@ impl Admin {
             | ReadResult::Index(_)
             | ReadResult::Trace { .. }
             | ReadResult::History(_)
+            | ReadResult::Search(_)
+            | ReadResult::Matching { .. }
             | ReadResult::Keys(_)
             | ReadResult::File(_)
             | ReadResult::Piece(_)

@@ -67,6 +67,9 @@ impl Admin {
             self.handle_history_read(&mut engine.base, pending, result);
             return self.serve_woken(engine, consumers);
         }
+        if let Some(pending) = self.searches.remove(&ticket) {
+            return pending.finish(&mut engine.base, result);
+        }
         let Some(reading) = self.reading.remove(&ticket) else { return };
         let response = match result {
             ReadResult::Records(records) => {
@@ -78,6 +81,8 @@ impl Admin {
             ReadResult::Failed(text) => Err(Failure::new(ErrorCode::Internal, text)),
             ReadResult::Index(_)
             | ReadResult::History(_)
+            | ReadResult::Search(_)
+            | ReadResult::Matching { .. }
             | ReadResult::Since(_)
             | ReadResult::Keys(_)
             | ReadResult::File(_)

@@ -14,12 +14,12 @@ use mortarmq_wire::ErrorCode;
 
 use crate::admin::queries::{PendingRead, ResponseKind, check_message};
 use crate::admin::{Admin, jobs};
-use crate::api::envelope::key_and_size;
 use crate::api::output::ReadJob;
 use crate::api::views::trace;
 use crate::base::Base;
 use crate::consume::Consumers;
 use crate::engine::Engine;
+use crate::envelope::key_and_size;
 use crate::history::unreadable;
 use crate::read::recent::Stored;
 use crate::waiting::Diagnosis;

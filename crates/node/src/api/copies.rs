@@ -9,7 +9,7 @@ use mortarmq_shard::{CopyEffect, Envelope, MessageLocation};
 use mortarmq_storage::{DamagedRange, SegmentRecord};
 use mortarmq_types::{Epoch, Seq, WallTime};
 
-use crate::api::envelope::{DeadLetterContent, classify, dead_letter, dead_letter_without_value, is_copy};
+use crate::envelope::{DeadLetterContent, classify, dead_letter, dead_letter_without_value, is_copy};
 
 /// A job for the segment writer: derive a record from another one.
 #[derive(Clone, Debug)]
@@ -129,8 +129,8 @@ const UNREADABLE: Bytes = Bytes::from_static(&[0; RECORD_OVERHEAD_BYTES]);
 #[cfg(test)]
 mod tests {
     use super::{CopyWork, DamagedRange, SegmentRecord};
-    use crate::api::envelope::{CANNOT_BE_READ, encode_record};
-    use crate::api::envelope::{DeadLetterContent, classify, is_copy};
+    use crate::envelope::{CANNOT_BE_READ, encode_record};
+    use crate::envelope::{DeadLetterContent, classify, is_copy};
     use bytes::{Bytes, BytesMut};
     use mortarmq_delivery::{Death, End, Ended, Grant};
     use mortarmq_shard::Forwarded;
@@ -232,15 +232,14 @@ mod tests {
             assert_eq!(pairs.len(), own + 8);
 
             // The envelope has everything a redrive needs, and the message round-trips unchanged.
-            let opened =
-                crate::api::envelope::parse_dead_letter(Seq::new(3), &copied.record.record).expect("a dead letter");
+            let opened = crate::envelope::parse_dead_letter(Seq::new(3), &copied.record.record).expect("a dead letter");
             let dead_letter = opened.dead_letter.expect("it can be redriven");
             assert_eq!(
                 (dead_letter.group, dead_letter.origin, dead_letter.delivery),
                 (GroupId::MAX, Seq::MAX, DeliveryId::new(9))
             );
             assert_eq!((dead_letter.key_hash, opened.reason.as_str()), (key_hash(key), "consumer_lost"));
-            let message = crate::api::envelope::unwrapped(&copied.record.record).expect("a message");
+            let message = crate::envelope::unwrapped(&copied.record.record).expect("a message");
             let (body, _) = RecordBody::parse(message.body(), message.has_headers).expect("a body");
             assert_eq!((body.key(), body.value(), body.payload_len()), (key, value, dead_letter.size_bytes as usize));
             let found: Vec<_> = body.headers().into_iter().flatten().collect();
@@ -253,7 +252,7 @@ mod tests {
 
     /// The job that dead-letters `source` again, into an ordinary topic if `from` is given.
     fn second_dead_letter_job(source: &Bytes, from: Option<u64>) -> CopyWork {
-        let (_, size_bytes) = crate::api::envelope::key_and_size(source).expect("a record");
+        let (_, size_bytes) = crate::envelope::key_and_size(source).expect("a record");
         let mut copy = dead_letter_job(b"key", None, b"", "orders/default").1;
         let envelope = copy.envelope.as_mut().expect("a dead letter");
         envelope.forwarded_from = from.map(TopicIncarnation::new);
@@ -288,7 +287,7 @@ mod tests {
             );
         }
         let copied = second_dead_letter_job(&record, None).build(Ok(Some(record)));
-        let message = crate::api::envelope::unwrapped(&copied.record.record).expect("it can be redriven");
+        let message = crate::envelope::unwrapped(&copied.record.record).expect("it can be redriven");
         let (body, _) = RecordBody::parse(message.body(), true).expect("a body");
         assert_eq!((body.headers().expect("headers").count(), body.value()), (MAX_HEADERS, &b"value"[..]));
     }
@@ -309,10 +308,9 @@ mod tests {
             assert_eq!(pairs[2], (b"mortarmq-dlq-sequence".as_slice(), Seq::MAX.to_string().as_bytes()));
             let error = String::from_utf8_lossy(pairs[5].1);
             assert!(error.contains(&reason) && error.contains("its consumer said: eee"), "{error}");
-            let opened =
-                crate::api::envelope::parse_dead_letter(Seq::FIRST, &copied.record.record).expect("a dead letter");
+            let opened = crate::envelope::parse_dead_letter(Seq::FIRST, &copied.record.record).expect("a dead letter");
             assert!(opened.dead_letter.is_none(), "a message without its bytes is not brought back");
-            assert!(crate::api::envelope::unwrapped(&copied.record.record).is_err());
+            assert!(crate::envelope::unwrapped(&copied.record.record).is_err());
         }
         let empty = encode_record(ProducerId::ZERO, ProducerSeq::ZERO, b"", b"");
         assert!(copy.build(Ok(Some(empty))).unreadable.is_some(), "a record without a body is no message");

@@ -6,7 +6,6 @@ pub(crate) mod call_frame;
 pub(crate) mod catch_up;
 pub(crate) mod config;
 pub(crate) mod copies;
-pub(crate) mod envelope;
 pub(crate) mod error;
 pub(crate) mod options;
 pub(crate) mod output;

@@ -22,6 +22,7 @@ use crate::api::config::{Peer, node_of};
 use crate::api::copies::CopyWork;
 use crate::api::reply::{QueryReply, Reply};
 use crate::history::{HistoryRead, StatusRead};
+use crate::search::{Scanned, SearchRead};
 
 /// An action for the driver to execute.
 #[derive(Debug)]
@@ -318,6 +319,17 @@ pub enum ReadJob {
     Status(StatusRead),
     /// The saved values, signals or events of a job.
     History(HistoryRead),
+    /// One step of a search.
+    Search(Box<SearchRead>),
+    /// The dead letters among `range` of the topic `source`, as in [`Self::Records`], and those of them that meet some criteria.
+    Matching {
+        source: TopicIncarnation,
+        dead_letters: TopicIncarnation,
+        partition: Partition,
+        range: Range<Seq>,
+        max_bytes: usize,
+        criteria: Box<mortarmq_admin_api::JobCriteria>,
+    },
     /// Whether the two messages of each pair have the same key, for as many pairs as one read may take.
     Keys {
         topic: TopicIncarnation,
@@ -390,6 +402,10 @@ pub enum ReadResult {
     },
     /// The result of [`ReadJob::History`].
     History(Box<Result<mortarmq_calls::QueryResponse, mortarmq_calls::Failure>>),
+    /// The result of [`ReadJob::Search`].
+    Search(Box<Scanned>),
+    /// The result of [`ReadJob::Matching`]. Both lists ascend.
+    Matching { records: Vec<mortarmq_storage::StoredRecord>, matches: Vec<Seq> },
     /// The result of [`ReadJob::Since`].
     Since(Vec<Seq>),
     /// The result of [`ReadJob::Keys`].

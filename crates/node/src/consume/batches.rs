@@ -6,10 +6,10 @@ use mortarmq_shard::Group;
 use mortarmq_shard::record::open_record;
 use mortarmq_types::{MonotonicTime, Partition, Seq, TopicIncarnation};
 
-use crate::api::envelope::unwrapped;
 use crate::api::output::ReadJob;
 use crate::consume::sends::{Batch, Missing, Slot, Unread};
 use crate::engine::Engine;
+use crate::envelope::unwrapped;
 use crate::read::Reads;
 use crate::read::read_ahead::AHEAD_RECORDS;
 use crate::read::recent::Stored;

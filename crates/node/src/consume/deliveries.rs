@@ -184,6 +184,8 @@ impl Consumers {
             ReadResult::Index(_)
             | ReadResult::Trace { .. }
             | ReadResult::History(_)
+            | ReadResult::Search(_)
+            | ReadResult::Matching { .. }
             | ReadResult::Since(_)
             | ReadResult::Keys(_)
             | ReadResult::File(_)

@@ -12,7 +12,7 @@ use mortarmq_shard::{Forwarded, State, Topic};
 use mortarmq_types::{Partition, ProducerId, ProducerSeq, WallTime};
 use mortarmq_wire::{RecordBody, write_body};
 
-use crate::api::envelope::split_dead_letter;
+use crate::envelope::split_dead_letter;
 
 /// The hop of a dead letter. `None` if it stays: no exchange applies to it, it holds no message, or it would exceed a limit.
 pub(super) fn build(

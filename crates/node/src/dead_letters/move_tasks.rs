@@ -21,9 +21,9 @@ use mortarmq_wire::{RecordBody, write_body};
 
 use super::page::Page;
 use crate::api::config::Now;
-use crate::api::envelope::encode_record;
 use crate::api::output::ReadResult;
 use crate::engine::Engine;
+use crate::envelope::encode_record;
 use crate::links::feeds::may_copy;
 use crate::write::waiter::WaiterKind;
 

@@ -2,7 +2,7 @@
 //! page and proposes commands for them at the requested rate.
 //!
 //! A run can be long and may be interrupted at any point. Finished work stays done and the rest remain dead letters, so the same
-//! request can be retried. A topic has one run at a time, apart from retries of single jobs, and a run has one command in the log at
+//! request can be retried. A topic has one run at a time, apart from those of single jobs, and a run has one command in the log at
 //! a time. Apply revalidates each
 //! dead letter, which may have changed between the read and the command.
 //!
@@ -12,7 +12,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use mortarmq_admin_api::{DeadLetterAction, DeadLetterCounts, DeadLetterProgress};
+use mortarmq_admin_api::{DeadLetterAction, DeadLetterCounts, DeadLetterProgress, JobCriteria};
 use mortarmq_calls::refusal::{back_pressure, check_partition, failure, unknown, unknown_topic};
 use mortarmq_calls::{DeadLetterOperation, Failure, JobAddress, QueryResponse};
 use mortarmq_shard::command::Rewind;
@@ -24,12 +24,12 @@ use mortarmq_types::{MonotonicTime, Partition, Position, Seq, TopicIncarnation};
 use mortarmq_wire::ErrorCode;
 
 use crate::api::config::Now;
-use crate::api::envelope::parse_dead_letter;
 use crate::api::output::{ReadJob, ReadResult};
 use crate::base::Base;
 use crate::dead_letters::downstream::Downstream;
 use crate::dead_letters::run::{DEAD_LETTERS_PER_COMMAND, Purpose, Run, SeqRange, count, refuse};
 use crate::engine::Engine;
+use crate::envelope::parse_dead_letter;
 use crate::write::waiter::WaiterKind;
 
 /// The runs in progress, by query number.
@@ -59,27 +59,28 @@ impl Redrives {
         self.begin(base, query, operation, Purpose::Operator);
     }
 
-    /// Starts the redrive of one job's dead letter.
-    pub(crate) fn begin_retry(
+    /// Starts the redrive or purge of one job's dead letter.
+    pub(crate) fn begin_single(
         &mut self,
         base: &mut Base,
         query: u64,
         job: JobAddress,
-        dead_letter: Seq,
+        (dead_letter, action): (Seq, DeadLetterAction),
         rewind: Option<Rewind>,
     ) {
         let operation = DeadLetterOperation {
             topic: job.topic,
-            action: DeadLetterAction::Redrive,
+            action,
             partition: Some(job.partition),
             sequences: vec![dead_letter],
             reason: None,
+            criteria: JobCriteria::default(),
             limit: None,
             rate: None,
             wait_ms: Some(0),
             dry_run: false,
         };
-        self.begin(base, query, &operation, Purpose::Retry(rewind));
+        self.begin(base, query, &operation, Purpose::Single(rewind));
     }
 
     fn begin(&mut self, base: &mut Base, query: u64, operation: &DeadLetterOperation, purpose: Purpose) {
@@ -111,6 +112,7 @@ impl Redrives {
                 format!("topic {:?} has {count} partitions: specify the partition of the sequences", operation.topic);
             return Err(Failure::new(ErrorCode::UnknownPartition, text));
         }
+        operation.criteria.check().map_err(|text| Failure::new(ErrorCode::MalformedPayload, text))?;
         if purpose == Purpose::Operator {
             self.check_turn(topic)?;
         }
@@ -151,7 +153,7 @@ impl Redrives {
         Ok(Some(run))
     }
 
-    /// Checks the limits on the runs of operators. A retry is brief, and its origin limits how many it sends.
+    /// Checks the limits on the runs of operators. That of one job is brief, and its origin limits how many it sends.
     fn check_turn(&self, topic: TopicIncarnation) -> Result<(), Failure> {
         let text = if self.operator_runs().any(|run| run.topic == topic) {
             "a redrive or purge of this topic's dead letters is in progress; nothing was changed: retry when it finishes"
@@ -199,7 +201,20 @@ impl Redrives {
         run.is_reading = true;
         let topic = run.dead_letters;
         let to = to.min(from.plus(DEAD_LETTERS_PER_COMMAND as u64));
-        let job = ReadJob::records(topic, partition, from..to, PAGE_BYTES);
+        let job = if run.operation.criteria.is_empty() {
+            ReadJob::records(topic, partition, from..to, PAGE_BYTES)
+        } else {
+            let criteria = run.operation.criteria.clone().into();
+            let max_bytes = PAGE_BYTES as usize;
+            ReadJob::Matching {
+                source: run.topic,
+                dead_letters: topic,
+                partition,
+                range: from..to,
+                max_bytes,
+                criteria,
+            }
+        };
         // Dead letters are copies, so they are readable only after the segment writer has built them.
         let ticket = engine.read(engine.reads.recent().needed_ticket(topic, partition), job);
         self.reads.insert(ticket, query);
@@ -223,6 +238,13 @@ impl Redrives {
         };
         let mut next = from;
         let is_named = !run.operation.sequences.is_empty();
+        let (result, matches) = match result {
+            ReadResult::Matching { records, matches } => (ReadResult::Records(records), matches),
+            other => (other, Vec::new()),
+        };
+        let takes_all = run.operation.criteria.is_empty();
+        let is_selected =
+            |seq| (is_named || group.owes(seq, None)) && (takes_all || matches.binary_search(&seq).is_ok());
         match result {
             ReadResult::Records(records) => {
                 // Reads are limited by bytes, so only an empty result means that the rest of the range is missing.
@@ -234,7 +256,7 @@ impl Redrives {
                     }
                     run.count_missing(next..stored.seq);
                     next = stored.seq.next();
-                    if is_named || group.owes(stored.seq, None) {
+                    if is_selected(stored.seq) {
                         let parsed = parse_dead_letter(stored.seq, &stored.record).ok();
                         run.enqueue_if_matching(partition, stored.seq, parsed);
                         run.note_targets(state, stored.seq, &stored.record, &mut steps);
@@ -247,7 +269,7 @@ impl Redrives {
             }
             ReadResult::Failed(_) => {
                 // The first record is corrupt; the following ones may be intact.
-                if is_named || group.owes(from, None) {
+                if is_selected(from) {
                     run.enqueue_if_matching(partition, from, None);
                 }
                 next = from.next();
@@ -255,6 +277,8 @@ impl Redrives {
             ReadResult::Index(_)
             | ReadResult::Trace { .. }
             | ReadResult::History(_)
+            | ReadResult::Search(_)
+            | ReadResult::Matching { .. }
             | ReadResult::Since(_)
             | ReadResult::Keys(_)
             | ReadResult::File(_)

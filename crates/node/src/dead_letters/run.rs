@@ -10,7 +10,7 @@ use mortarmq_types::{MonotonicTime, Partition, Position, Seq, TopicIncarnation, 
 use mortarmq_wire::ErrorCode;
 
 use super::downstream::Downstream;
-use crate::api::envelope::ParsedDeadLetter;
+use crate::envelope::ParsedDeadLetter;
 
 /// One redrive or purge.
 #[derive(Debug)]
@@ -43,8 +43,8 @@ pub(super) struct Run {
 pub(super) enum Purpose {
     /// An operator's redrive or purge, which can be long.
     Operator,
-    /// The retry of one job, possibly from a step.
-    Retry(Option<Rewind>),
+    /// The purge of one job, or its retry, possibly from a step.
+    Single(Option<Rewind>),
 }
 
 /// A contiguous range of dead letters.
@@ -147,7 +147,7 @@ impl Run {
         let command = match self.operation.action {
             DeadLetterAction::Redrive => {
                 let letters: Vec<_> = taken.filter_map(|found| found.dead_letter).collect();
-                if let (Purpose::Retry(Some(rewind)), &[letter]) = (&self.purpose, letters.as_slice()) {
+                if let (Purpose::Single(Some(rewind)), &[letter]) = (&self.purpose, letters.as_slice()) {
                     Command::RedriveFromStep(
                         RedriveFromStep { topic, partition, letter, rewind: rewind.clone() }.into(),
                     )

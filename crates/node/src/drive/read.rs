@@ -7,9 +7,10 @@ use mortarmq_storage::{LedgerCursor, ReadError, SegmentReader, StoredRecord};
 use mortarmq_types::{Partition, Seq, TopicIncarnation};
 use mortarmq_util::error_chain;
 
-use crate::api::envelope::key_and_size;
 use crate::api::output::{ReadJob, ReadResult};
+use crate::envelope::key_and_size;
 use crate::history::{JobKey, Outline};
+use crate::search::matching_dead_letters;
 
 /// Executes one read. Unreadable or corrupt data yields `Failed` and is never served (P11).
 #[must_use]
@@ -65,6 +66,12 @@ fn try_read(reader: &SegmentReader, job: &ReadJob) -> Result<ReadResult, ReadErr
             let JobKey { topic, partition, seq, .. } = status.job;
             let record = read_record(reader, topic, partition, seq);
             Ok(status.run(reader).map_or_else(failed, |ledger| ReadResult::Trace { record, ledger }))
+        }
+        ReadJob::Search(ref search) => Ok(ReadResult::Search(search.run(reader).into())),
+        ReadJob::Matching { source, dead_letters, partition, ref range, max_bytes, ref criteria } => {
+            let records = reader.read_records(dead_letters, partition, range.start, range.end, max_bytes)?;
+            let matches = matching_dead_letters(reader, source, partition, &records, criteria);
+            Ok(ReadResult::Matching { records, matches })
         }
         ReadJob::History(ref history) => Ok(history.run(reader).map(Box::new).map_or_else(failed, ReadResult::History)),
     }

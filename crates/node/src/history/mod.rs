@@ -5,6 +5,7 @@
 
 mod cache;
 mod events;
+mod outcome;
 mod outline;
 mod page;
 mod saved;
@@ -24,6 +25,7 @@ use mortarmq_wire::ErrorCode;
 use self::cache::Cache;
 use self::events::Feed;
 pub(crate) use self::events::{events_gone, is_shown};
+pub(crate) use self::outcome::Outcome;
 pub(crate) use self::outline::Outline;
 use self::saved::Saves;
 use self::status::LatestEvents;

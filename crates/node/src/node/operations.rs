@@ -1,5 +1,6 @@
 //! Dispatch of admin operations, and of their outcomes.
 
+use mortarmq_admin_api::DeadLetterAction;
 use mortarmq_admin_api::Repositioned;
 use mortarmq_calls::refusal::{back_pressure, failure, unknown, unknown_topic};
 use mortarmq_calls::{AdminOperation, CatalogChange, Declared, Failure, QueryResponse, ScheduleChange, ShardBackup};
@@ -98,7 +99,11 @@ impl Node {
             Op::RetryJob { job, dead_letter, rewind } => {
                 Job::resolve(state, &job)?;
                 rewind.as_ref().map_or(Ok(()), |_| base.check_version(Rule::RetryFromStep.version()))?;
-                self.redrives.begin_retry(&mut engine.base, id, job, dead_letter, rewind);
+                self.redrives.begin_single(&mut engine.base, id, job, (dead_letter, DeadLetterAction::Redrive), rewind);
+            }
+            Op::PurgeJob { job, dead_letter } => {
+                Job::resolve(state, &job)?;
+                self.redrives.begin_single(&mut engine.base, id, job, (dead_letter, DeadLetterAction::Purge), None);
             }
             Op::Job(change) => propose_change(engine, id, job_change(base, change)?)?,
             Op::Signal { job, detail } => signal(engine, id, &job, detail)?,

@@ -200,6 +200,7 @@ impl Node {
             Query::JobList { first, filter, limit } => {
                 return admin.list_jobs(engine, requester, first, *filter, *limit);
             }
+            Query::Search(search) => return later(admin.search(engine, requester, search)),
             Query::MaybeCanceled { of, jobs } => maybe_canceled(base, of, jobs)?,
             Query::Jobs { first, count } => job_summaries(base, first, *count)?,
             Query::Trace { partition, seq, .. } => {

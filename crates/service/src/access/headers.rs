@@ -8,11 +8,10 @@ use bytes::Bytes;
 use mortarmq_shard::dead_letter::Header;
 use mortarmq_shard::deaths::{BCC_HEADER, CC_HEADER, DEATHS_HEADER};
 use mortarmq_shard::exchange::{EXCHANGE_HEADER, ROUTING_KEY_HEADER};
-use mortarmq_shard::metadata::{PROPERTY_BYTES_HEADER, split_properties};
+use mortarmq_shard::metadata::{PROPERTIES_HEADER, PROPERTY_BYTES_HEADER, split_properties};
 use mortarmq_shard::{Forwarded, MOVED_AT_HEADER};
 
 use crate::access::Rights;
-use crate::contents::PROPERTIES_HEADER;
 use crate::messages::Message;
 
 /// The header that names the credential which sent a message.

@@ -1,4 +1,4 @@
-//! Cancels, reschedules and retries one job.
+//! Cancels, reschedules, retries and purges one job.
 //!
 //! The caller must be able to consume the topic, or manage it. `produce` is not enough: positions are consecutive, so one producer
 //! could drop the jobs of all others.
@@ -7,7 +7,7 @@ use mortarmq_admin_api::DeadLetterCounts;
 use mortarmq_calls::refusal::back_pressure;
 use mortarmq_calls::{AdminOperation, Failure, JobAddress, JobChange, JobResponse, queries};
 use mortarmq_shard::command::{JobAction, Rewind};
-use mortarmq_shard::{DeadLetterCode, Times};
+use mortarmq_shard::{DeadLetterCode, Rule, Times};
 use mortarmq_types::{Position, Seq};
 use mortarmq_wire::{ErrorCode, Outcome};
 use tokio::sync::SemaphorePermit;
@@ -19,6 +19,13 @@ use crate::access::login::{Caller, forbidden};
 use crate::admin::typed;
 use crate::messages::{check_times, random_id};
 use crate::queue::Queue;
+
+/// What happens to the dead letter of a job.
+#[derive(Clone, Copy)]
+enum DeadJobChange<'a> {
+    Retry { from_step: Option<&'a str> },
+    Purge,
+}
 
 impl Queue {
     /// Changes a job, unless the response reports a conflict.
@@ -67,18 +74,36 @@ impl Queue {
         job: JobAddress,
         from_step: Option<&str>,
     ) -> Result<(Position, JobResponse), Failure> {
+        self.settle_dead(caller, job, DeadJobChange::Retry { from_step }).await
+    }
+
+    /// Drops the dead letter of a job. The response reports a conflict as that of [`Self::retry_job`] does.
+    ///
+    /// # Errors
+    /// With the outcome `unknown`, the job may have been purged.
+    pub async fn purge_job(&self, caller: &Caller, job: JobAddress) -> Result<(Position, JobResponse), Failure> {
+        self.require(Rule::Searches)?;
+        self.settle_dead(caller, job, DeadJobChange::Purge).await
+    }
+
+    async fn settle_dead(
+        &self,
+        caller: &Caller,
+        job: JobAddress,
+        change: DeadJobChange<'_>,
+    ) -> Result<(Position, JobResponse), Failure> {
         let has_id = job.is_from_id();
-        let (position, mut response) = self.redrive_job(caller, job, from_step).await?;
+        let (position, mut response) = self.settle_dead_letter(caller, job, change).await?;
 
         hide_texts(caller, &self.catalog(), &mut response, has_id);
         Ok((position, response))
     }
 
-    async fn redrive_job(
+    async fn settle_dead_letter(
         &self,
         caller: &Caller,
         mut job: JobAddress,
-        from_step: Option<&str>,
+        change: DeadJobChange<'_>,
     ) -> Result<(Position, JobResponse), Failure> {
         let _slot = self.authorize_job_change(caller, &job.topic).await?;
         // The dead letter's sequence must not reach a later topic of the same name.
@@ -93,11 +118,16 @@ impl Queue {
 
         job.group = Some(before.view.group);
         // The count follows the status: if the job runs and saves after it, this dead letter is settled, and the redrive is refused.
-        let rewind = match from_step {
-            Some(step) => Some(self.rewind_to(&job, step).await?),
-            None => None,
+        let (operation, past) = match change {
+            DeadJobChange::Retry { from_step } => {
+                let rewind = match from_step {
+                    Some(step) => Some(self.rewind_to(&job, step).await?),
+                    None => None,
+                };
+                (AdminOperation::RetryJob { job: job.clone(), dead_letter, rewind }, "retried")
+            }
+            DeadJobChange::Purge => (AdminOperation::PurgeJob { job: job.clone(), dead_letter }, "purged"),
         };
-        let operation = AdminOperation::RetryJob { job: job.clone(), dead_letter, rewind };
         let audit = Audit::from_operation(&caller.rights, &operation);
         let (_, counts) = typed::<DeadLetterCounts>(self.run_operation(operation, audit).await?)?;
 
@@ -109,7 +139,7 @@ impl Queue {
         match self.current_job(caller, &job).await {
             Ok((position, after)) => Ok((position, JobResponse { is_conflict: counts.done == 0, ..after })),
             Err(failure) if counts.done > 0 => {
-                let message = format!("the job was retried, but its status is unavailable: {}", failure.message);
+                let message = format!("the job was {past}, but its status is unavailable: {}", failure.message);
                 Err(Failure { outcome: Outcome::Unknown, message, ..failure })
             }
             Err(failure) => Err(failure),

@@ -47,46 +47,23 @@ impl Queue {
         &self,
         caller: &Caller,
         first: JobAddress,
-        mut selection: JobSelection,
+        selection: JobSelection,
     ) -> Result<JobList, Failure> {
-        selection.includes_messages &= caller.rights.may(Action::Read, &first.topic);
-        let JobSelection { filter, limit, .. } = selection;
-        let JobPositions { topic, group, found, next } = self.find_positions(caller, &first, filter, limit).await?;
-        let first = JobAddress { group: Some(group), incarnation: Some(topic), ..first };
+        let (found, next) = self.find_positions(caller, first, selection).await?;
+        let positions: Vec<_> = found.into_iter().map(|job| (selection.filter, job)).collect();
 
-        let mut list = JobList { jobs: Vec::new(), next };
-        let mut rest = &found[..];
-        let mut bytes = 0;
-        while !rest.is_empty() {
-            // Start small and follow the sizes so far, to read few large messages that the page cannot hold.
-            let count = list.jobs.len();
-            let fitting = (PAGE_BYTES.saturating_sub(bytes) * count / bytes.max(1)).clamp(2, JOBS_AT_ONCE);
-            let width = if selection.includes_messages { fitting } else { JOBS_AT_ONCE };
-            let (chunk, later) = rest.split_at(width.min(rest.len()));
-            rest = later;
-
-            let jobs = chunk.iter().map(|&(partition, seq)| JobAddress { partition, seq, ..first.clone() });
-            let described = join_all(jobs.map(|job| self.describe_listed(caller, job, selection))).await;
-            for (&(partition, seq), job) in chunk.iter().zip(described) {
-                let Some(job) = job? else { continue };
-                bytes += job.message.as_ref().map_or(0, |message| message.record.body().len());
-                list.jobs.push(job);
-
-                if bytes >= PAGE_BYTES {
-                    return Ok(JobList { next: Some((partition, seq.next())), ..list });
-                }
-            }
-        }
-        Ok(list)
+        let (jobs, described) = self.describe_page(caller, &positions, selection.includes_messages).await?;
+        let cut = positions.get(described).map(|(_, job)| (job.partition, job.seq));
+        Ok(JobList { jobs, next: cut.or(next) })
     }
 
-    async fn find_positions(
+    /// The addresses of a page's jobs, and the position after them.
+    pub(super) async fn find_positions(
         &self,
         caller: &Caller,
-        first: &JobAddress,
-        filter: JobFilter,
-        limit: usize,
-    ) -> Result<JobPositions, Failure> {
+        first: JobAddress,
+        JobSelection { filter, limit, .. }: JobSelection,
+    ) -> Result<(Vec<JobAddress>, Option<(Partition, Seq)>), Failure> {
         let mut all = confirmed(self.query(caller, queries::JobList { first: first.clone(), filter, limit }).await)?;
 
         for _ in 1..SEARCHES_MAX {
@@ -98,45 +75,91 @@ impl Queue {
             all.found.extend(more.found);
             all.next = more.next;
         }
-        Ok(all)
+
+        let JobPositions { topic, group, found, next } = all;
+        let first = JobAddress { group: Some(group), incarnation: Some(topic), ..first };
+        Ok((found.into_iter().map(|(partition, seq)| JobAddress { partition, seq, ..first.clone() }).collect(), next))
+    }
+
+    /// Describes jobs until their messages fill a page. Also returns the number of positions that it has covered.
+    pub(super) async fn describe_page(
+        &self,
+        caller: &Caller,
+        positions: &[(JobFilter, JobAddress)],
+        includes_messages: bool,
+    ) -> Result<(Vec<ListedJob>, usize), Failure> {
+        let mut jobs = Vec::new();
+        let (mut covered, mut bytes) = (0, 0);
+        while covered < positions.len() {
+            // Start small and follow the sizes so far, to read few large messages that the page cannot hold.
+            let fitting = ((PAGE_BYTES - bytes) * jobs.len() / bytes.max(1)).clamp(2, JOBS_AT_ONCE);
+            let width = if includes_messages { fitting } else { JOBS_AT_ONCE };
+            let chunk = positions[covered..].iter().take(width);
+
+            let described = chunk.map(|(filter, job)| self.describe_listed(caller, *filter, job, includes_messages));
+            for job in join_all(described).await {
+                covered += 1;
+                let Some(job) = job? else { continue };
+                bytes += job.message.as_ref().map_or(0, |message| message.record.body().len());
+                jobs.push(job);
+
+                if bytes >= PAGE_BYTES {
+                    return Ok((jobs, covered));
+                }
+            }
+        }
+        Ok((jobs, covered))
     }
 
     /// Describes a job, unless it no longer belongs to the list.
     async fn describe_listed(
         &self,
         caller: &Caller,
-        job: JobAddress,
-        selection: JobSelection,
+        filter: JobFilter,
+        job: &JobAddress,
+        includes_messages: bool,
     ) -> Result<Option<ListedJob>, Failure> {
-        let found = match selection.filter {
-            JobFilter::Pending => self.describe_in(caller, job, JobState::Pending).await?,
-            JobFilter::Delayed => self.describe_in(caller, job, JobState::Delayed).await?,
-            JobFilter::Retrying => self.describe_in(caller, job, JobState::Retrying).await?,
-            JobFilter::Running => self.describe_in(caller, job, JobState::Running).await?,
+        let found = match filter {
             JobFilter::Dead => self.describe_dead(caller, job.clone()).await?.map(|view| (view, Some(job.seq))),
+            JobFilter::Pending | JobFilter::Delayed | JobFilter::Retrying | JobFilter::Running => {
+                self.status_in_list(caller, job.clone()).await?.filter(|(view, _)| view.state == filter.state())
+            }
         };
-        let Some((mut view, dead_letter)) = found else { return Ok(None) };
+        let Some((view, dead_letter)) = found else { return Ok(None) };
+        self.listed(caller, view, dead_letter, includes_messages).await.map(Some)
+    }
+
+    /// A job as the caller may see it. `dead_letter` holds its message, if retention has removed the original.
+    pub(super) async fn listed(
+        &self,
+        caller: &Caller,
+        mut view: JobView,
+        dead_letter: Option<Seq>,
+        includes_message: bool,
+    ) -> Result<ListedJob, Failure> {
         // The address names the topic's incarnation, as that of an id does, although the caller has no id.
         if !caller.rights.may(Action::Read, &view.topic) {
             hide_ids(&mut view);
+            return Ok(ListedJob { view, message: None });
         }
 
-        let message = if selection.includes_messages { self.message_of(&view, dead_letter).await? } else { None };
-        Ok(Some(ListedJob { view, message }))
+        let message = if includes_message { self.message_of(&view, dead_letter).await? } else { None };
+        Ok(ListedJob { view, message })
     }
 
-    /// Describes a job that is in `state`, with the dead letter from which it was redriven.
-    async fn describe_in(
+    /// A job's status, and the dead letter that it has become or was redriven from; `None` if the job has gone.
+    pub(super) async fn status_in_list(
         &self,
         caller: &Caller,
         job: JobAddress,
-        state: JobState,
     ) -> Result<Option<(JobView, Option<Seq>)>, Failure> {
-        let reply = self.query(caller, queries::Job { job }).await;
-        match confirmed(reply) {
-            Ok(job) => Ok((job.view.state == state).then_some((job.view, job.redriven_from))),
-            // In a topic without groups, retention has removed the job since the search.
-            Err(failure) if failure.code == ErrorCode::UnknownJob => Ok(None),
+        match confirmed(self.query(caller, queries::Job { job }).await) {
+            Ok(job) => {
+                let dead_letter = job.dead_letter();
+                Ok(Some((job.view, dead_letter)))
+            }
+            // Retention has removed the job since it was found, or its topic was deleted.
+            Err(failure) if matches!(failure.code, ErrorCode::UnknownJob | ErrorCode::UnknownTopic) => Ok(None),
             Err(failure) => Err(failure),
         }
     }

@@ -19,8 +19,7 @@ impl Queue {
         require_producer_or_reader(caller, &job)?;
         let (_, response) = self.current_job(caller, &job).await?;
 
-        let dead_letter = response.view.dead_letter.as_ref().map(|at| Seq::new(at.sequence)).or(response.redriven_from);
-        let message = self.message_of(&response.view, dead_letter).await?;
+        let message = self.message_of(&response.view, response.dead_letter()).await?;
         message.map(|it| it.key).ok_or_else(|| Failure::new(ErrorCode::OffsetGone, "the job's message is not retained"))
     }
 

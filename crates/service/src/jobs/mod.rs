@@ -1,6 +1,6 @@
 //! The operations on jobs: `ids` finds one, `wait` waits for its end, `successors` follows a superseded one,
-//! `change` cancels, reschedules or retries it, `list` pages
-//! through many, `of_tasks` through those of all tasks, and `message` reads their payloads. For steps, `saved` reads a job's values,
+//! `change` cancels, reschedules, retries or purges it, `list` pages
+//! through many, `of_tasks` through those of all tasks, `search` finds them by their contents, and `message` reads their payloads. For steps, `saved` reads a job's values,
 //! `progress` sums them up, `start` stores its children, `children` and `open_cancels` cancel them, and `wake` ends its wait for other jobs.
 //! `signals` sends it values, and `events` follows its output.
 
@@ -14,6 +14,7 @@ mod of_tasks;
 mod open_cancels;
 mod progress;
 mod saved;
+mod search;
 mod signals;
 mod start;
 mod successors;
@@ -30,8 +31,9 @@ use mortarmq_types::{Partition, Seq};
 
 pub use self::children::TreeCancel;
 pub use self::list::{JobList, JobSelection, ListedJob};
-pub use self::of_tasks::{JobCursor, TaskJobSelection, TaskJobs};
+pub use self::of_tasks::{JobCursor, TaskChoice, TaskJobSelection, TaskJobs};
 pub use self::progress::Progress;
+pub use self::search::{Among, JobSearch, SearchPosition, Searched};
 pub use self::signals::SignalOutcome;
 pub use self::start::RunningJob;
 pub(crate) use self::successors::Successors;

@@ -1,21 +1,28 @@
-//! Lists the jobs of all tasks, state by state and task by task. The counts of the tasks show which lists are worth reading.
+//! Lists the jobs of all tasks, state by state and task by task. A page visits only tasks that have a job in its state.
 
-use mortarmq_admin_api::JobCounts;
-use mortarmq_calls::{ErrorCode, Failure, JobAddress, JobFilter, TaskSelection};
+use std::collections::BTreeSet;
+
+use mortarmq_calls::{ErrorCode, Failure, JobAddress, JobFilter, QueryReply, TaskSelection, TaskWalk};
 use mortarmq_shard::queue::QUEUE_GROUP;
 use mortarmq_types::{Partition, Seq};
 
 use super::confirmed;
-use super::list::{JobSelection, ListedJob, PAGE_BYTES};
+use super::list::{JobSelection, ListedJob};
 use crate::access::login::Caller;
 use crate::queue::Queue;
 use crate::tasks::Window;
 
+/// The tasks whose jobs a list or a search has.
+#[derive(Clone, Debug, Default)]
+pub struct TaskChoice {
+    /// Their names; empty for any. A single name must be that of a task.
+    pub names: BTreeSet<String>,
+}
+
 /// The jobs that a page over several tasks holds.
 #[derive(Clone, Debug)]
 pub struct TaskJobSelection {
-    /// The name of the only task to list.
-    pub task: Option<String>,
+    pub tasks: TaskChoice,
     /// The states, in the order of the list.
     pub filters: Vec<JobFilter>,
     /// The position at which the page starts; `None` for the first page.
@@ -51,64 +58,101 @@ impl Queue {
     /// # Errors
     /// If the selected task does not exist, or no leader can confirm the list.
     pub async fn list_task_jobs(&self, caller: &Caller, selection: TaskJobSelection) -> Result<TaskJobs, Failure> {
-        let TaskJobSelection { task, filters, from, limit, includes_messages } = selection;
-        let all = Window { offset: 0, limit: usize::MAX, is_partial: false };
-        let mut tasks =
-            confirmed(self.tasks(caller, TaskSelection { name: task, ..TaskSelection::default() }, all).await)?;
-        // The exclusive queue of another user must not fail the whole list.
-        tasks.tasks.retain(|task| caller.check_lock(&self.catalog(), &task.name).is_ok());
+        let (found, next) = self.find_task_jobs(caller, &selection).await?;
+        let positions: Vec<_> = found.iter().map(|(state, job)| (selection.filters[*state], job.clone())).collect();
 
-        let mut lists = Vec::new();
-        for (state, filter) in filters.into_iter().enumerate() {
-            for task in tasks.tasks.iter().filter(|task| count_of(task.jobs, filter) > 0) {
-                lists.extend(start_of(state, &task.name, from.as_ref()).map(|start| (filter, &task.name, start)));
+        let (jobs, described) = self.describe_page(caller, &positions, selection.includes_messages).await?;
+        let cut = found.get(described).map(|(state, job)| JobCursor {
+            partition: job.partition,
+            seq: job.seq,
+            ..JobCursor::first_of(*state, &job.topic)
+        });
+        Ok(TaskJobs { jobs, next: cut.or(next) })
+    }
+
+    /// The positions of a page's jobs, each with the index of its state, and the position after them.
+    async fn find_task_jobs(
+        &self,
+        caller: &Caller,
+        TaskJobSelection { tasks, filters, from, limit, .. }: &TaskJobSelection,
+    ) -> Result<(Vec<(usize, JobAddress)>, Option<JobCursor>), Failure> {
+        let mut found = Vec::new();
+        let mut lists_left = LISTS_MAX;
+        for (state, &filter) in filters.iter().enumerate().skip(from.as_ref().map_or(0, |from| from.state)) {
+            let from = from.as_ref().filter(|from| from.state == state);
+            let first_task = from.map(|from| from.task.clone()).unwrap_or_default();
+            let walk = TaskWalk { from: first_task, having: Some(filter), limit: lists_left + 1, ..tasks.walk() };
+
+            for name in confirmed(self.walk_tasks(caller, tasks, walk, false).await)? {
+                let first = JobCursor::first_of(state, &name);
+                let start = from.filter(|from| from.task == first.task).cloned().unwrap_or(first);
+                if found.len() >= *limit || lists_left == 0 {
+                    return Ok((found, Some(start)));
+                }
+                lists_left -= 1;
+
+                // The exclusive queue of another user must not fail the whole list.
+                if caller.check_lock(&self.catalog(), &name).is_err() {
+                    continue;
+                }
+                let JobCursor { partition, seq, .. } = start;
+                let group = Some(QUEUE_GROUP.to_owned());
+                let first = JobAddress { topic: name, group, partition, seq, incarnation: None };
+                let selection = JobSelection { filter, limit: limit - found.len(), includes_messages: false };
+                let (jobs, next) = match self.find_positions(caller, first, selection).await {
+                    // The task was deleted after it was counted.
+                    Err(failure) if failure.code == ErrorCode::UnknownTopic => continue,
+                    positions => positions?,
+                };
+
+                found.extend(jobs.into_iter().map(|job| (state, job)));
+                if let Some((partition, seq)) = next {
+                    return Ok((found, Some(JobCursor { partition, seq, ..start })));
+                }
             }
         }
+        Ok((found, None))
+    }
 
-        let mut page = TaskJobs::default();
-        let mut bytes = 0;
-        for (number, (filter, name, start)) in lists.into_iter().enumerate() {
-            if page.jobs.len() >= limit || bytes >= PAGE_BYTES || number == LISTS_MAX {
-                return Ok(TaskJobs { next: Some(start), ..page });
-            }
+    /// The names of the tasks that a walk visits. With `is_partial`, it leaves out the shards without a leader, and is then stale.
+    pub(super) async fn walk_tasks(
+        &self,
+        caller: &Caller,
+        choice: &TaskChoice,
+        walk: TaskWalk,
+        is_partial: bool,
+    ) -> QueryReply<Vec<String>> {
+        // A task that is named alone is looked up, so that a mistyped name is an error.
+        let name = choice.only().cloned();
+        let selection = TaskSelection { walk: name.is_none().then(|| walk.clone()), name, ..TaskSelection::default() };
+        let all = Window { offset: 0, limit: usize::MAX, is_partial };
+        let QueryReply { position, is_stale, result } = self.tasks(caller, selection, all).await;
 
-            let JobCursor { partition, seq, .. } = start;
-            let group = Some(QUEUE_GROUP.to_owned());
-            let first = JobAddress { topic: name.clone(), group, partition, seq, incarnation: None };
-            let selection = JobSelection { filter, limit: limit - page.jobs.len(), includes_messages };
-            let list = match self.list_jobs(caller, first, selection).await {
-                // The task was deleted after it was counted.
-                Err(failure) if failure.code == ErrorCode::UnknownTopic => continue,
-                list => list?,
-            };
-
-            bytes += list.jobs.iter().flat_map(|job| &job.message).map(|it| it.record.body().len()).sum::<usize>();
-            page.jobs.extend(list.jobs);
-            if let Some((partition, seq)) = list.next {
-                return Ok(TaskJobs { next: Some(JobCursor { partition, seq, ..start }), ..page });
-            }
-        }
-        Ok(page)
+        let result = result.map(|view| {
+            let included = view.tasks.into_iter().filter(|task| walk.includes(&task.name, || task.jobs));
+            let mut names: Vec<_> = included.map(|task| task.name).collect();
+            names.sort_by_cached_key(|name| (name.to_ascii_lowercase(), name.clone()));
+            names.truncate(walk.limit);
+            names
+        });
+        QueryReply { position, is_stale, result }
     }
 }
 
-/// The position at which a page starts in the list of one state and task; `None` if that list lies before the page.
-fn start_of(state: usize, task: &str, from: Option<&JobCursor>) -> Option<JobCursor> {
-    let first = JobCursor { state, task: task.to_ascii_lowercase(), partition: Partition::ZERO, seq: Seq::FIRST };
-    match from {
-        Some(from) if (from.state, &from.task) == (state, &first.task) => Some(from.clone()),
-        Some(from) if *from > first => None,
-        Some(_) | None => Some(first),
+impl TaskChoice {
+    pub(super) fn only(&self) -> Option<&String> {
+        if self.names.len() == 1 { self.names.first() } else { None }
+    }
+
+    /// A walk over these tasks, which still needs its start and its limit.
+    pub(super) fn walk(&self) -> TaskWalk {
+        TaskWalk { names: self.names.clone(), ..TaskWalk::default() }
     }
 }
 
-const fn count_of(jobs: JobCounts, filter: JobFilter) -> u64 {
-    match filter {
-        JobFilter::Pending => jobs.pending,
-        JobFilter::Delayed => jobs.delayed,
-        JobFilter::Retrying => jobs.retrying,
-        JobFilter::Running => jobs.running,
-        JobFilter::Dead => jobs.dead,
+impl JobCursor {
+    fn first_of(state: usize, task: &str) -> Self {
+        Self { state, task: task.to_ascii_lowercase(), partition: Partition::ZERO, seq: Seq::FIRST }
     }
 }
 

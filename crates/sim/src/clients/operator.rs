@@ -175,6 +175,7 @@ impl World {
         };
         let letters = |action, limit| {
             AdminOperation::DeadLetters(DeadLetterOperation {
+                criteria: Default::default(),
                 topic: name.clone(),
                 action,
                 partition: None,

@@ -31,9 +31,9 @@ struct Run {
 }
 
 impl Blocks {
-    /// The blocks that may cover a sequence.
-    pub(super) fn covering(&mut self, seq: Seq) -> impl Iterator<Item = &mut Block> {
-        self.0.iter_mut().filter(move |block| block.may_cover(seq))
+    /// The blocks that may cover any of some ascending sequences.
+    pub(super) fn covering(&mut self, seqs: &[Seq]) -> impl Iterator<Item = &mut Block> {
+        self.0.iter_mut().filter(move |block| among(seqs, &block.seqs).iter().any(|seq| block.may_cover(*seq)))
     }
 
     /// The offset of the first entry that is in no block.
@@ -100,6 +100,13 @@ impl Block {
         let wanted = distance(self.seqs.start, seq);
         runs.get(runs.partition_point(|run| run.last_inclusive < wanted)).is_some_and(|run| run.first <= wanted)
     }
+}
+
+/// Those of some ascending sequences that lie in a range.
+#[inline]
+pub(super) fn among<'a>(seqs: &'a [Seq], range: &Range<Seq>) -> &'a [Seq] {
+    let rest = &seqs[seqs.partition_point(|seq| *seq < range.start)..];
+    &rest[..rest.partition_point(|seq| *seq < range.end)]
 }
 
 /// Sequences that are too far above `lowest` share one distance, which can cause a needless read but never hides an entry.

@@ -120,7 +120,7 @@ mod tests {
         let mut indexes = Indexes::default();
         (0..10).for_each(|number| add_even_sequences(&mut indexes, number));
 
-        let mut reads = |number, seq| indexes.of(file(number)).lock().unwrap().covering(Seq::new(seq)).count();
+        let mut reads = |number, seq| indexes.of(file(number)).lock().unwrap().covering(&[Seq::new(seq)]).count();
         assert_eq!([reads(0, 4), reads(0, 5), reads(9, 4), reads(9, 5)], [1, 1, 1, 0]);
 
         (10..100).for_each(|number| add_even_sequences(&mut indexes, number));

@@ -46,9 +46,4 @@ impl EntryHeader {
     pub(super) fn seqs(&self) -> Range<Seq> {
         self.first_seq..Seq::new(self.first_seq.get().saturating_add(self.count.into()))
     }
-
-    /// Whether the entry covers this sequence.
-    pub(super) fn holds(&self, seq: Seq) -> bool {
-        seq >= self.first_seq && seq.above(self.first_seq) < u64::from(self.count)
-    }
 }

@@ -1,4 +1,4 @@
-//! Reads the ledger: the history of one sequence, or all entries page by page.
+//! Reads the ledger: the history of some sequences, or all entries page by page.
 
 use std::ops::Range;
 use std::sync::PoisonError;
@@ -6,24 +6,24 @@ use std::sync::PoisonError;
 use bytes::Bytes;
 use mortarmq_types::Seq;
 
-use super::blocks::{BLOCK_BYTES, Block, Blocks};
+use super::blocks::{BLOCK_BYTES, Block, Blocks, among};
 use super::indexes::INDEX_BYTES_MAX;
 use super::layout::{ENTRY_BYTES, EntryHeader};
 use super::{LedgerCursor, LedgerExtent, LedgerPage, LedgerPlace, LedgerRecord};
 use crate::disk::Window;
 use crate::segment::{FILE_HEADER_BYTES, FileIdentity, Key, Kind, ReadError, Shared, read_error};
 
-/// Visits the payloads after `cursor` that cover `seq`, oldest first.
+/// Visits the payloads after `cursor` that cover any of the ascending `seqs`, oldest first.
 pub(crate) fn visit(
     shared: &Shared,
     key: Key,
-    seq: Seq,
+    seqs: &[Seq],
     cursor: &mut LedgerCursor,
     visitor: &mut dyn FnMut(LedgerPlace, Bytes),
 ) -> Result<(), ReadError> {
     let last = cursor.last;
     let is_new = |extent: &&LedgerExtent| (extent.number, extent.bytes) > (last.file, last.end);
-    let holds = |extent: &&LedgerExtent| extent.lowest_seq <= seq && seq < extent.end_seq;
+    let holds = |extent: &&LedgerExtent| !among(seqs, &(extent.lowest_seq..extent.end_seq)).is_empty();
     let files = shared.view(key, |view| view.ledgers.iter().filter(is_new).filter(holds).copied().collect::<Vec<_>>());
 
     for extent in files.unwrap_or_default() {
@@ -36,7 +36,7 @@ pub(crate) fn visit(
         };
 
         let mut blocks = index.lock().unwrap_or_else(PoisonError::into_inner);
-        let result = visit_file(shared, identity, from..extent.bytes, &mut blocks, seq, &mut found);
+        let result = visit_file(shared, identity, from..extent.bytes, &mut blocks, seqs, &mut found);
         drop(blocks);
 
         // A read that has failed may have added blocks too.
@@ -46,20 +46,20 @@ pub(crate) fn visit(
     Ok(())
 }
 
-/// Scans the blocks that may cover `seq`, and then indexes the entries after the last block. `unread` ends with the file.
+/// Scans the blocks that may cover any of `seqs`, and then indexes the entries after the last block. `unread` ends with the file.
 fn visit_file(
     shared: &Shared,
     identity: FileIdentity,
     unread: Range<u64>,
     blocks: &mut Blocks,
-    seq: Seq,
+    seqs: &[Seq],
     found: &mut dyn FnMut(LedgerPlace, LedgerRecord),
 ) -> Result<(), ReadError> {
     let file_bytes = unread.end;
-    let is_new = |header: &EntryHeader, end| header.holds(seq) && end > unread.start;
+    let is_new = |header: &EntryHeader, end| !among(seqs, &header.seqs()).is_empty() && end > unread.start;
     blocks.reopen_last(file_bytes);
 
-    for block in blocks.covering(seq).filter(|block| block.offsets.end > unread.start) {
+    for block in blocks.covering(seqs).filter(|block| block.offsets.end > unread.start) {
         let mut covered = Vec::new();
         let is_wanted = |header: &EntryHeader, end| {
             covered.push(header.seqs());

@@ -170,8 +170,33 @@ impl SegmentReader {
         cursor: &mut LedgerCursor,
         mut visitor: impl FnMut(LedgerPlace, Bytes),
     ) -> Result<(), ReadError> {
-        let key = (topic, partition);
-        match ledger::visit(&self.shared, key, seq, cursor, &mut visitor) {
+        self.visit((topic, partition), &[seq], cursor, &mut visitor)
+    }
+
+    /// Visits each payload that holds any of some ascending sequences, once and oldest first. Returns the size of their entries.
+    ///
+    /// # Errors
+    /// As [`Self::read_ledger`].
+    pub fn visit_ledger_of_many(
+        &self,
+        topic: TopicIncarnation,
+        partition: Partition,
+        seqs: &[Seq],
+        mut visitor: impl FnMut(Bytes),
+    ) -> Result<u64, ReadError> {
+        let mut cursor = LedgerCursor::default();
+        self.visit((topic, partition), seqs, &mut cursor, &mut |_, payload| visitor(payload))?;
+        Ok(cursor.visited_bytes())
+    }
+
+    fn visit(
+        &self,
+        key: Key,
+        seqs: &[Seq],
+        cursor: &mut LedgerCursor,
+        visitor: &mut dyn FnMut(LedgerPlace, Bytes),
+    ) -> Result<(), ReadError> {
+        match ledger::visit(&self.shared, key, seqs, cursor, visitor) {
             Err(_) if self.shared.view(key, |_| ()).is_none() => Ok(()),
             read => read,
         }

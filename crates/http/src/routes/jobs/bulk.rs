@@ -1,4 +1,4 @@
-//! `POST /v1/jobs/cancel`, `/reschedule` and `/retry`: one change for many jobs, each of which succeeds or fails by itself.
+//! `POST /v1/jobs/cancel`, `/reschedule`, `/retry` and `/purge`: one change for many jobs, each of which succeeds or fails by itself.
 
 use std::time::{Duration, Instant};
 
@@ -12,7 +12,8 @@ use serde_json::Value;
 use utoipa::ToSchema;
 
 use super::{
-    CancelRequest, Change, RescheduleRequest, RetryRequest, apply, by_id, cancel_of, delay_of, group_of, retry_of,
+    CancelRequest, Change, PurgeJobRequest, RescheduleRequest, RetryRequest, apply, by_id, cancel_of, delay_of,
+    group_of, retry_of,
 };
 use crate::body::{Bounded, JsonBody};
 use crate::intake::Context;
@@ -76,6 +77,18 @@ pub(crate) async fn retry_jobs(
 ) -> RouteResult {
     let retry = retry_of(&parameters, jobs.from_step.take())?;
     change_all(&node, &parameters, jobs, retry).await
+}
+
+/// Purge many dead jobs
+#[utoipa::path(post, path = "/v1/jobs/purge", tag = "jobs", params(PurgeJobRequest), request_body = ManyJobs,
+    responses((status = 200, description = "One result for each id.", body = JobChanges)),
+)]
+pub(crate) async fn purge_jobs(
+    node: Context,
+    parameters: Parameters,
+    JsonBody(jobs): JsonBody<ManyJobs>,
+) -> RouteResult {
+    change_all(&node, &parameters, jobs, Change::Purge).await
 }
 
 async fn change_all(node: &Context, parameters: &Parameters, jobs: ManyJobs, change: Change) -> RouteResult {

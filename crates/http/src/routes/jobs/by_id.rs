@@ -8,8 +8,8 @@ use serde::Serialize;
 use utoipa::ToSchema;
 
 use super::{
-    CancelRequest, GroupOption, JobStatus, RescheduleRequest, RetryRequest, apply, canceling, group_of, rescheduling,
-    respond_with_status, retrying,
+    CancelRequest, Change, GroupOption, JobStatus, PurgeJobRequest, RescheduleRequest, RetryRequest, apply, canceling,
+    group_of, purging, rescheduling, respond_with_status, retrying,
 };
 use crate::body::RawBody;
 use crate::intake::Context;
@@ -105,6 +105,23 @@ pub(crate) async fn retry(
     let (group, change) = retrying(&parameters, &body)?;
     let job = address(&node, &id, group).await?;
     json(&apply(&node, job, change).await?)
+}
+
+/// Purge a dead job
+///
+/// Drops its dead letter. The status 409 means that the job is not dead, or that its dead letter is gone.
+#[utoipa::path(post, path = "/v1/jobs/{id}/purge", operation_id = "purge_job_by_id", tag = "jobs",
+    params(PurgeJobRequest), request_body = Option<PurgeJobRequest>,
+    responses((status = 200, description = "The job, which can no longer be retried.", body = Committed<JobView>)),
+)]
+pub(crate) async fn purge(
+    node: Context,
+    Segments(id): Segments<String>,
+    parameters: Parameters,
+    body: RawBody,
+) -> RouteResult {
+    let job = address(&node, &id, purging(&parameters, &body)?).await?;
+    json(&apply(&node, job, Change::Purge).await?)
 }
 
 pub(super) async fn address(node: &Context, id: &str, group: Option<String>) -> Result<JobAddress, Refusal> {

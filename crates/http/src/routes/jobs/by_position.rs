@@ -7,8 +7,8 @@ use mortarmq_calls::JobAddress;
 use mortarmq_types::{Partition, Seq};
 
 use super::{
-    CancelRequest, GroupOption, JobStatus, RescheduleRequest, RetryRequest, apply, canceling, group_of, rescheduling,
-    respond_with_status, retrying,
+    CancelRequest, Change, GroupOption, JobStatus, PurgeJobRequest, RescheduleRequest, RetryRequest, apply, canceling,
+    group_of, purging, rescheduling, respond_with_status, retrying,
 };
 use crate::body::RawBody;
 use crate::intake::Context;
@@ -66,6 +66,18 @@ pub(crate) async fn retry(node: Context, path: JobPath, parameters: Parameters, 
     let (group, change) = retrying(&parameters, &body)?;
     let job = address(path, group)?;
     json(&apply(&node, job, change).await?)
+}
+
+/// Purge a dead job by position
+///
+/// Drops its dead letter. The status 409 means that the job is not dead, or that its dead letter is gone.
+#[utoipa::path(post, path = "/v1/topics/{topic}/jobs/{partition}/{offset}/purge", operation_id = "purge_job", tag = "jobs",
+    params(PurgeJobRequest), request_body = Option<PurgeJobRequest>,
+    responses((status = 200, description = "The job, which can no longer be retried.", body = Committed<JobView>)),
+)]
+pub(crate) async fn purge(node: Context, path: JobPath, parameters: Parameters, body: RawBody) -> RouteResult {
+    let job = address(path, purging(&parameters, &body)?)?;
+    json(&apply(&node, job, Change::Purge).await?)
 }
 
 pub(super) fn address(

@@ -1,13 +1,15 @@
-//! `GET /v1/topics/{topic}/jobs?state=`: the pending, delayed, retrying, running or dead jobs of a group. `GET /v1/jobs`: those of
-//! all tasks.
+//! `GET /v1/topics/{topic}/jobs` and `GET /v1/jobs`: a list of the jobs in one state, or a search, in one group or in all tasks.
 
-use mortarmq_admin_api::JobView;
+use mortarmq_admin_api::{JobCriteria, JobState, JobView, Skipped};
 use mortarmq_calls::{JobAddress, JobFilter};
-use mortarmq_service::{JobCursor, JobList, JobSelection, Page, TaskJobSelection, TaskJobs};
+use mortarmq_service::{Among, JobCursor, JobList, JobSelection, Page, Searched, TaskJobSelection, TaskJobs};
 use mortarmq_types::{Partition, Seq};
 use serde::Serialize;
-use utoipa::ToSchema;
+use utoipa::{IntoParams, ToSchema};
 
+use super::filter::{
+    RangeOptions, StateOption, TaskOptions, invalid_token, needs_search, page_token, search_of, states_of, tasks_of,
+};
 use super::{GroupOption, group_of};
 use crate::intake::Context;
 use crate::page::Paging;
@@ -19,10 +21,26 @@ use crate::response::{RouteResult, json};
 /// One page of jobs.
 #[derive(Serialize, ToSchema)]
 struct JobPage<'a> {
-    /// The jobs. Those of one state and topic are ordered by partition and sequence. A page before the last can be short or empty.
+    /// The jobs. A page before the last can be short or empty.
     jobs: Vec<ListedJob<'a>>,
     /// The `page_token` of the next page; empty after the last.
     next_page_token: String,
+    /// The number of messages that a search has read for this page.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    searched: Option<u64>,
+    /// The reasons why a search may lack a match.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    skipped: Option<Vec<Skipped>>,
+}
+
+/// The order of the jobs.
+#[derive(IntoParams)]
+#[into_params(parameter_in = Query)]
+#[expect(dead_code, reason = "it only describes the parameter")]
+struct OrderOption {
+    /// `newest` searches, newest first, where the jobs would otherwise be listed by position.
+    #[param(pattern = "^newest$")]
+    order: Option<String>,
 }
 
 /// One job of a list.
@@ -35,11 +53,14 @@ struct ListedJob<'a> {
     message: Option<Message<'a>>,
 }
 
-/// List jobs by state
+/// List or search a group's jobs
 #[utoipa::path(get, path = "/v1/topics/{topic}/jobs", tag = "jobs",
     params(
-        ("state" = String, Query, pattern = "^(pending|delayed|retrying|running|dead)$"),
-        ("include_messages" = Option<bool>, Query, description = "Adds each job's `message`. By default, only pending jobs have it."),
+        StateOption,
+        JobCriteria,
+        RangeOptions,
+        OrderOption,
+        ("include_messages" = Option<bool>, Query, description = "Adds each job's `message`. By default, only pending jobs and those of a search have it."),
         GroupOption,
         Paging,
         Encoding,
@@ -48,11 +69,15 @@ struct ListedJob<'a> {
     responses((status = 200, description = "One page, of up to 100 by default.", body = JobPage)),
 )]
 pub(crate) async fn list_jobs(node: Context, Segments(topic): Segments<String>, parameters: Parameters) -> RouteResult {
-    let filter = filter_of(&parameters.text("state")?.unwrap_or_default())?;
+    let group = group_of(&parameters, None)?;
+    let has_range = parameters.count("partition") + parameters.count("to_sequence") > 0;
+    let (Some(&[filter]), false) = (filters_of(&parameters)?.as_deref(), has_range) else {
+        return search(&node, Among::Topic { name: topic, group }, &parameters).await;
+    };
 
     let Page { token, size } = Paging::of(&parameters)?.into();
     let (partition, seq) = parse_token(&token).ok_or_else(invalid_token)?;
-    let first = JobAddress { topic, group: group_of(&parameters, None)?, partition, seq, incarnation: None };
+    let first = JobAddress { topic, group, partition, seq, incarnation: None };
 
     let encoding = Encoding::of(&parameters)?;
     let preview = Preview::of(&parameters)?;
@@ -62,16 +87,18 @@ pub(crate) async fn list_jobs(node: Context, Segments(topic): Segments<String>, 
     let JobList { jobs, next } = node.queue().list_jobs(&node.caller, first, selection).await?;
 
     let next_page_token = next.map(|(partition, seq)| format!("{partition}-{seq}")).unwrap_or_default();
-    json(&JobPage { jobs: listed(&node, &jobs, encoding, preview), next_page_token })
+    json(&JobPage { jobs: listed(&node, &jobs, encoding, preview), next_page_token, searched: None, skipped: None })
 }
 
-/// List the jobs of all tasks
+/// List or search the jobs of all tasks
 ///
-/// The jobs are ordered by state and then by task. Jobs that are done, canceled or dropped cannot be listed.
+/// Without a filter, it lists the unfinished and dead jobs, by state and then by task. A search goes task by task, each newest first.
 #[utoipa::path(get, path = "/v1/jobs", tag = "jobs",
     params(
-        ("task" = Option<String>, Query, description = "Selects the jobs of this task."),
-        ("state" = Option<String>, Query, pattern = "^(pending|delayed|retrying|running|dead)$"),
+        TaskOptions,
+        StateOption,
+        JobCriteria,
+        OrderOption,
         ("include_messages" = Option<bool>, Query, description = "Adds each job's `message`, which holds its arguments. It is true by default."),
         Paging,
         Encoding,
@@ -80,23 +107,38 @@ pub(crate) async fn list_jobs(node: Context, Segments(topic): Segments<String>, 
     responses((status = 200, description = "One page, of up to 100 by default.", body = JobPage)),
 )]
 pub(crate) async fn list_task_jobs(node: Context, parameters: Parameters) -> RouteResult {
-    let filters = match parameters.text("state")?.filter(|state| !state.is_empty()) {
-        Some(state) => vec![filter_of(&state)?],
-        None => STATES.map(|(_, filter)| filter).into(),
-    };
+    let tasks = tasks_of(&parameters)?;
+    let Some(filters) = filters_of(&parameters)? else { return search(&node, Among::Tasks(tasks), &parameters).await };
 
     let Page { token, size } = Paging::of(&parameters)?.into();
     let from = (!token.is_empty()).then(|| parse_cursor(&token).ok_or_else(invalid_token)).transpose()?;
-    let task = parameters.text("task")?.filter(|task| !task.is_empty());
     let includes_messages = includes_messages(&parameters, true)?;
     let encoding = Encoding::of(&parameters)?;
     let preview = Preview::of(&parameters)?;
 
-    let selection = TaskJobSelection { task, filters, from, limit: size, includes_messages };
+    let selection = TaskJobSelection { tasks, filters, from, limit: size, includes_messages };
     let TaskJobs { jobs, next } = node.queue().list_task_jobs(&node.caller, selection).await?;
 
     let token = next.map(|JobCursor { state, task, partition, seq }| format!("{state}.{partition}-{seq}.{task}"));
-    json(&JobPage { jobs: listed(&node, &jobs, encoding, preview), next_page_token: token.unwrap_or_default() })
+    let jobs = listed(&node, &jobs, encoding, preview);
+    json(&JobPage { jobs, next_page_token: token.unwrap_or_default(), searched: None, skipped: None })
+}
+
+async fn search(node: &Context, among: Among, parameters: &Parameters) -> RouteResult {
+    let search = search_of(among, parameters)?;
+    let Page { size, .. } = Paging::of(parameters)?.into();
+    let includes_messages = includes_messages(parameters, true)?;
+    let encoding = Encoding::of(parameters)?;
+    let preview = Preview::of(parameters)?;
+
+    let Searched { found, count, next } =
+        node.queue().search_jobs(&node.caller, &search, size, includes_messages).await?;
+    json(&JobPage {
+        jobs: listed(node, &found, encoding, preview),
+        next_page_token: page_token(next),
+        searched: Some(count.searched),
+        skipped: Some(count.skipped),
+    })
 }
 
 fn listed<'a>(
@@ -113,9 +155,19 @@ fn listed<'a>(
     listed.collect()
 }
 
-fn filter_of(state: &str) -> Result<JobFilter, Refusal> {
-    let found = STATES.into_iter().find(|(name, _)| *name == state).map(|(_, filter)| filter);
-    found.ok_or_else(|| Refusal::parameter("state must be pending, delayed, retrying, running or dead"))
+/// The lists that serve a request without reading any other job; `None` if it needs a search.
+fn filters_of(parameters: &Parameters) -> Result<Option<Vec<JobFilter>>, Refusal> {
+    let states = states_of(parameters)?;
+    if needs_search(parameters)? {
+        return Ok(None);
+    }
+
+    let list_of = |state: &JobState| LISTS.into_iter().find(|filter| filter.state() == *state);
+    Ok(match &states[..] {
+        [] => Some(LISTS.into()),
+        [only] => list_of(only).map(|filter| vec![filter]),
+        _ => None,
+    })
 }
 
 fn includes_messages(parameters: &Parameters, default: bool) -> Result<bool, Refusal> {
@@ -146,15 +198,6 @@ fn parse_cursor(token: &str) -> Option<JobCursor> {
     Some(JobCursor { state: state.parse().ok()?, task: task.to_owned(), partition, seq })
 }
 
-fn invalid_token() -> Refusal {
-    Refusal::parameter("page_token must be the next_page_token of an earlier response")
-}
-
 /// The states that can be listed, in the order of a list that has them all.
-const STATES: [(&str, JobFilter); 5] = [
-    ("running", JobFilter::Running),
-    ("retrying", JobFilter::Retrying),
-    ("dead", JobFilter::Dead),
-    ("pending", JobFilter::Pending),
-    ("delayed", JobFilter::Delayed),
-];
+const LISTS: [JobFilter; 5] =
+    [JobFilter::Running, JobFilter::Retrying, JobFilter::Dead, JobFilter::Pending, JobFilter::Delayed];

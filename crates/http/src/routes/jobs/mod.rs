@@ -3,7 +3,9 @@
 pub(crate) mod bulk;
 pub(crate) mod by_id;
 pub(crate) mod by_position;
+pub(crate) mod count;
 pub(crate) mod events;
+pub(crate) mod filter;
 pub(crate) mod list;
 pub(crate) mod progress;
 pub(crate) mod saved;
@@ -37,6 +39,7 @@ enum Change {
     Cancel { running: bool, children: Option<bool> },
     Reschedule { delay_ms: u64 },
     Retry { from_step: Option<String> },
+    Purge,
 }
 
 /// The group of a job.
@@ -83,6 +86,15 @@ struct RetryRequest {
     group: Option<String>,
     /// A saved name. Its first save and all later saves are hidden, so that those steps run again.
     from_step: Option<String>,
+}
+
+/// The options of a purge.
+#[derive(Deserialize, IntoParams, ToSchema)]
+#[into_params(parameter_in = Query)]
+#[serde(deny_unknown_fields)]
+struct PurgeJobRequest {
+    /// Defaults to the topic's only group, or else to `default`. A change applies to no other group.
+    group: Option<String>,
 }
 
 /// A job with its result.
@@ -149,6 +161,7 @@ async fn apply(node: &Context, job: JobAddress, change: Change) -> Result<Commit
         Change::Reschedule { delay_ms } => {
             node.queue().change_job(caller, job, JobAction::Reschedule { delay_ms }).await?
         }
+        Change::Purge => node.queue().purge_job(caller, job).await?,
         Change::Retry { from_step: None } => node.queue().retry_job(caller, job, None).await?,
         Change::Retry { from_step: Some(ref step) } => {
             node.api.queue.retry_from_step(caller, job, step.clone()).await?
@@ -171,13 +184,14 @@ fn conflict_text(job: &JobView, change: &Change) -> String {
         (Change::Cancel { .. } | Change::Reschedule { .. }, _) => {
             format!("the job is already {state} in group {group:?}; only a waiting job can be changed")
         }
-        (Change::Retry { .. }, JobState::Dead) => {
+        (Change::Retry { .. } | Change::Purge, JobState::Dead) => {
             "the job is dead, but its dead letter was purged, forwarded or consumed, or is unreadable".to_owned()
         }
         (Change::Retry { .. }, JobState::Ended) => {
             "retention has removed the job's history; if its dead letter remains, use: mortarmq dlq redrive".to_owned()
         }
         (Change::Retry { .. }, _) => format!("the job is {state} in group {group:?}; only a dead job can be retried"),
+        (Change::Purge, _) => format!("the job is {state} in group {group:?}; only a dead job can be purged"),
     }
 }
 
@@ -190,6 +204,12 @@ fn retrying(parameters: &Parameters, body: &RawBody) -> Result<(Option<String>, 
 /// A retry from the step in the query, or that in the body.
 fn retry_of(parameters: &Parameters, from_step: Option<String>) -> Result<Change, Refusal> {
     Ok(Change::Retry { from_step: either("from_step", parameters.text("from_step")?, from_step)? })
+}
+
+/// The `group` of a purge.
+fn purging(parameters: &Parameters, body: &RawBody) -> Result<Option<String>, Refusal> {
+    let PurgeJobRequest { group } = body::parse(body.bytes()?)?;
+    group_of(parameters, group)
 }
 
 /// The `group` and the change of a cancel.

@@ -5,6 +5,7 @@ use serde_json::json;
 
 use super::progress::report_during;
 use crate::admin::{Admin, AdminArgs, Route};
+use crate::commands::jobs::filter::CriteriaArgs;
 use crate::errors::Failure;
 use crate::output::{Cell, RowArgs, Rows, note};
 
@@ -22,6 +23,8 @@ pub(super) struct SettleArgs {
     /// Only this reason: lease_expired, nacked, consumer_lost, rejected, ttl or overflow
     #[arg(long, value_name = "REASON", value_parser = DeadLetterRequest::parse_reason)]
     reason: Option<String>,
+    #[command(flatten)]
+    criteria: CriteriaArgs,
     /// Maximum number of dead letters
     #[arg(long, value_name = "N")]
     limit: Option<u64>,
@@ -48,6 +51,7 @@ impl SettleArgs {
             partition: self.partition,
             sequences: (!self.sequences.is_empty()).then(|| self.sequences.clone()),
             reason: self.reason.clone(),
+            filter: self.criteria.criteria()?,
             limit: self.limit,
             rate: self.rate,
             wait_ms: self.wait_ms,

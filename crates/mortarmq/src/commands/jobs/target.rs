@@ -27,7 +27,7 @@ pub(crate) struct Args {
     #[arg(long, value_name = "NAME")]
     group: Option<String>,
     #[command(flatten)]
-    admin: AdminArgs,
+    pub(super) admin: AdminArgs,
     #[command(flatten)]
     pub(super) rows: RowArgs,
 }
@@ -60,12 +60,23 @@ impl IdArgs {
 pub(super) struct Change {
     pub(super) verb: &'static str,
     pub(super) body: Value,
+    /// The states of the jobs that it can change.
+    pub(super) states: &'static [&'static str],
 }
 
 impl Change {
-    /// Whether a conflict shows that the change is made. A repeated cancel succeeds, because the first response may have been lost.
+    /// Whether a conflict shows that the change is made. A repeated cancel or purge succeeds, because the first response may have been lost.
     pub(super) fn is_done(&self, job: &JobView) -> bool {
-        self.verb == "cancel" && job.state == JobState::Canceled
+        (self.verb == "cancel" && job.state == JobState::Canceled) || (self.verb == "purge" && job.purged)
+    }
+
+    /// Changes many jobs, and returns one result for each.
+    pub(super) fn send(&self, admin: &Admin, ids: &[String], group: &str) -> Result<Vec<JobChanged>, Failure> {
+        let mut body = self.body.clone();
+        body["ids"] = ids.into();
+
+        let route = Route { path: &["v1", "jobs", self.verb], query: &[("group", group)] };
+        Ok(admin.send::<JobChanges>(route, Method::Post(&body.to_string()))?.results)
     }
 }
 
@@ -163,6 +174,14 @@ impl<'a> Target<'a> {
 }
 
 impl Args {
+    pub(super) const fn is_given(&self) -> bool {
+        !self.words.is_empty()
+    }
+
+    pub(super) const fn has_options(&self) -> bool {
+        self.offset.is_some() || self.group.is_some()
+    }
+
     /// The position that the arguments give; `None` for one id.
     fn position(&self) -> Result<Option<MessageLocation>, Failure> {
         let invalid = |what: &str| Failure::arguments(what, "name a job by its id, or as TOPIC PARTITION SEQ");
@@ -196,13 +215,7 @@ pub(super) fn change_many(args: &Args, change: &Change) -> Result<Option<Vec<Job
         return Ok(None);
     }
 
-    let mut body = change.body.clone();
-    body["ids"] = args.words.clone().into();
-    let route =
-        Route { path: &["v1", "jobs", change.verb], query: &[("group", args.group.as_deref().unwrap_or_default())] };
-
-    let changes: JobChanges = Admin::new(&args.admin)?.send(route, Method::Post(&body.to_string()))?;
-    Ok(Some(changes.results))
+    change.send(&Admin::new(&args.admin)?, &args.words, args.group.as_deref().unwrap_or_default()).map(Some)
 }
 
 fn with_group_remedy(failure: Failure) -> Failure {

@@ -15,9 +15,9 @@ use mortarmq_storage::StoredRecord;
 use mortarmq_types::{GroupId, Partition, Seq, TopicIncarnation};
 
 use super::{PendingJob, history};
-use crate::api::envelope::{ParsedDeadLetter, parse_dead_letter};
 use crate::api::output::{ReadJob, ReadResult};
 use crate::engine::Engine;
+use crate::envelope::{ParsedDeadLetter, parse_dead_letter};
 
 /// The searches for dead letters, and what they have learned.
 #[derive(Debug, Default)]

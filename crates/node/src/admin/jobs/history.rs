@@ -7,11 +7,11 @@ use mortarmq_delivery::DropReason;
 use mortarmq_shard::ledger::{DeathDetail, LedgerError, LedgerEvent, LedgerKind, SUCCESSOR_PREFIX};
 use mortarmq_shard::link_event::LinkEvent;
 use mortarmq_shard::names::dead_letter_name;
-use mortarmq_types::{CommitIndex, GroupId, Seq};
+use mortarmq_types::{CommitIndex, GroupId, Seq, WallTime};
+
+use crate::history::Outcome;
 
 /// Adds a group's events up to a commit index to the view of that moment.
-///
-/// A read omits older events that a later one of the same kind follows, so each event must override the earlier ones of its kind.
 pub(super) fn add(
     response: &mut JobResponse,
     ledger: &[Bytes],
@@ -19,59 +19,19 @@ pub(super) fn add(
     through: CommitIndex,
 ) -> Result<(), LedgerError> {
     let view = &mut response.view;
-    let mut attempts = 0;
-    let mut released_at = None;
-    let mut end = None;
-
+    let mut outcome = Outcome::default();
     let events = events(ledger, Seq::new(view.sequence), through)?;
-    for event in events.into_iter().filter(|event| Some(event.group) == group) {
-        match event.kind {
-            LedgerKind::Leased(_) => {
-                attempts = event.attempt.get();
-                view.started_at_ms = Some(event.wall.get());
-            }
-            LedgerKind::LeaseEnded(cause) if cause.counts() => {
-                attempts = attempts.min(event.attempt.get());
-                view.last_error = Some(if event.detail.is_empty() { cause.word().to_owned() } else { event.detail });
-            }
-            LedgerKind::LeaseEnded(_) => {
-                attempts = event.attempt.get().saturating_sub(1);
-                released_at = Some(event.commit_index);
-            }
-            LedgerKind::Dropped(DropReason::Canceled) if released_at == Some(event.commit_index) => {
-                // The job was canceled while it ran, so that run is its last attempt.
-                attempts += 1;
-                end = Some(event);
-            }
-            LedgerKind::Acked | LedgerKind::Dead(_) => {
-                // A step may have reset the attempts during the lease.
-                attempts = attempts.min(event.attempt.get());
-                end = Some(event);
-            }
-            LedgerKind::Dropped(_) => end = Some(event),
-            LedgerKind::Redriven | LedgerKind::Replayed => {
-                attempts = 0;
-                end = None;
-                view.last_error = None;
-                view.started_at_ms = None;
-            }
-            LedgerKind::Extended
-            | LedgerKind::Rescheduled
-            | LedgerKind::Postponed
-            | LedgerKind::Saved
-            | LedgerKind::Signaled
-            | LedgerKind::Canceled => {}
-        }
-    }
+    events.into_iter().filter(|event| Some(event.group) == group).for_each(|event| outcome.add(event));
+    view.started_at_ms = outcome.started_at.map(WallTime::get);
 
-    if matches!(view.state, JobState::Ended | JobState::Canceled)
-        && let Some(end) = end
-    {
-        view.attempts = attempts;
+    outcome.end.take_if(|_| !matches!(view.state, JobState::Ended | JobState::Canceled));
+    if let Some(end) = &mut outcome.end {
+        view.attempts = outcome.attempts;
         view.ended_at_ms = Some(end.wall.get());
-        set_end(view, &end);
-        response.result = (end.kind == LedgerKind::Acked).then_some(end.detail);
+        set_end(view, end);
+        response.result = (end.kind == LedgerKind::Acked).then(|| std::mem::take(&mut end.detail));
     }
+    view.last_error = outcome.into_last_error();
     Ok(())
 }
 
@@ -103,12 +63,9 @@ fn set_end(view: &mut JobView, end: &LedgerEvent) {
         return;
     };
 
-    let detail = DeathDetail::decode(&end.detail);
-    let error = detail.map(|detail| detail.error).filter(|error| !error.is_empty()).unwrap_or(death.word());
     view.state = JobState::Dead;
     view.cause = Some(death.word().to_owned());
-    view.last_error = Some(error.to_owned());
-    view.dead_letter = detail.and_then(|detail| dead_letter(view, detail));
+    view.dead_letter = DeathDetail::decode(&end.detail).and_then(|detail| dead_letter(view, detail));
 }
 
 pub(super) fn set_dropped(view: &mut JobView, reason: DropReason) {

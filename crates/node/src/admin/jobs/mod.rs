@@ -9,22 +9,25 @@ mod history;
 mod list;
 mod reads;
 mod recent;
+mod search;
 mod view;
 mod waiters;
 
-use mortarmq_admin_api::JobState;
+use mortarmq_admin_api::{JobState, MessageLocation};
 use mortarmq_calls::refusal::{failure, unknown_topic};
 use mortarmq_calls::{Failure, JobAddress, JobChange, JobPositions, JobResponse, JobSummary, QueryResponse};
 use mortarmq_delivery::{DropReason, JobState as DeliveryState, JobStatus};
 use mortarmq_shard::command::{CancelTree, SignalJob};
+use mortarmq_shard::dead_letter::DEAD_LETTER_GROUP;
 use mortarmq_shard::{ChangeJob, Command, JobAction, JobCode, Outcome, Refusal, State};
-use mortarmq_types::{ClusterTime, GroupId, KeyHash, Partition, Seq};
+use mortarmq_types::{ClusterTime, GroupId, KeyHash, Partition, Seq, TopicIncarnation};
 use mortarmq_wire::{ErrorCode, Subcode};
 
 pub(crate) use self::dead::DeadJobs;
 pub(crate) use self::list::{PendingList, maybe_canceled};
 pub(crate) use self::reads::PendingHistory;
 pub(crate) use self::recent::RecentEvents;
+pub(crate) use self::search::PendingSearch;
 pub(crate) use self::view::due_at_ms;
 pub(crate) use self::waiters::JobWaiters;
 use self::waiters::{Awaited, Waiter};
@@ -32,12 +35,12 @@ use crate::admin::Admin;
 use crate::admin::changes::propose_change;
 use crate::admin::operations::unknown_group;
 use crate::admin::queries::{PEEK_MAX, Requester, check_message};
-use crate::api::envelope::key_and_size;
 use crate::api::output::{ReadJob, ReadResult};
 use crate::api::views::trace::message_id;
 use crate::base::{Base, Freshness};
 use crate::consume::Consumers;
 use crate::engine::Engine;
+use crate::envelope::key_and_size;
 use crate::history::{JobKey, Selection, StatusRead};
 use crate::write::waiter::{Change, Job, ProposedChange};
 
@@ -64,6 +67,9 @@ impl PendingJob {
         let view = &mut self.response.view;
         if view.state == JobState::Running {
             view.running_ms = view.started_at_ms.map(|started| engine.base.wall.get().saturating_sub(started));
+        }
+        if view.state == JobState::Dead {
+            view.purged = self.job.is_purged(&engine.base, view.dead_letter.as_ref());
         }
 
         let Requester { query_id, position, freshness } = self.requester;
@@ -139,6 +145,13 @@ impl Job {
             }
         }
         Ok(())
+    }
+
+    /// Whether a job that has died has lost its dead letter. One that was retried during the read of its history has not.
+    fn is_purged(&self, base: &Base, dead_letter: Option<&MessageLocation>) -> bool {
+        let is_kept = |at: &MessageLocation| has_dead_letter(base, self.topic, self.partition, Seq::new(at.sequence));
+        let status = self.status(base.state(), base.time());
+        !dead_letter.is_some_and(is_kept) && status.is_ok_and(|status| status.state == DeliveryState::Settled)
     }
 
     fn key(&self, state: &State) -> JobKey {
@@ -366,6 +379,13 @@ pub(crate) fn signal(engine: &mut Engine, query: u64, address: &JobAddress, deta
     let Job { topic, group, partition, seq, .. } = job;
     let signal = SignalJob { topic, group, partition, seq, detail: detail.into() };
     propose_change(engine, query, (Command::SignalJob(signal.into()), Change::Other))
+}
+
+/// Whether one of a topic's dead letters is unsettled.
+fn has_dead_letter(base: &Base, topic: TopicIncarnation, partition: Partition, seq: Seq) -> bool {
+    let state = base.state();
+    let status = state.dead_letters_of(topic).map(|id| state.job(id, DEAD_LETTER_GROUP, partition, seq, base.time()));
+    status.is_some_and(|status| status.is_ok_and(|status| status.state != DeliveryState::Settled))
 }
 
 /// Whether a job is settled or has failed, so that the ledger knows more than the state.

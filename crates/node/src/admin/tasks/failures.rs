@@ -1,26 +1,23 @@
 //! Tells a failing task from the healthy retries of a few jobs, and finds its commonest error.
 //!
-//! A share over a period would not do. Old successes would hide a bad deploy, and a few jobs that fail again and again would outweigh
-//! all others. So only the latest outcomes count, and of each job's failures only the first.
+//! Of each job's failures only the first counts, or a few jobs that fail again and again would outweigh all others.
 
 use std::collections::VecDeque;
-use std::hash::Hasher as _;
 
 use mortarmq_admin_api::{CommonError, JobCounts};
 use mortarmq_shard::State;
-use mortarmq_shard::ledger::{LedgerEvent, longest_start};
+use mortarmq_shard::ledger::LedgerEvent;
 use mortarmq_types::{ClusterTime, Partition, Seq, TopicIncarnation, WallTime};
-use xxhash_rust::xxh3::Xxh3Default;
 
+use super::trend::Trend;
 use crate::api::views::trace::message_id;
+use crate::search::errors::ErrorLine;
 
 /// The recent failures of one task.
 #[derive(Debug, Default)]
 pub(super) struct Failures {
-    /// One bit for each of the latest outcomes, the newest lowest: 0 for a success, and 1 for the first failure of a job.
-    outcomes: u16,
-    /// Since when most of the outcomes are failures.
-    failing_since: Option<ClusterTime>,
+    /// The successes, and the first failure of each job.
+    trend: Trend,
     /// The first failed attempt since the last success, and the number of such attempts.
     streak: Option<(ClusterTime, u64)>,
     last_failed_at: ClusterTime,
@@ -33,9 +30,7 @@ pub(super) struct Failures {
 /// One failure, or several alike that came together.
 #[derive(Debug)]
 struct Error {
-    /// The hash of the text without its numbers and ids.
-    kind: u64,
-    text: Box<str>,
+    line: ErrorLine,
     count: u32,
     job: (Partition, Seq),
     at: ClusterTime,
@@ -44,35 +39,25 @@ struct Error {
 
 impl Failures {
     #[inline]
-    pub(super) const fn add_successes(&mut self, count: u32) {
+    pub(super) fn add_successes(&mut self, count: u32) {
         self.streak = None;
-        self.outcomes = self.outcomes.unbounded_shl(count);
-        if self.outcomes.trailing_zeros() >= JOBS_MIN || self.outcomes.count_ones() <= RECOVERED_OF_16 {
-            self.failing_since = None;
-        }
+        self.trend.add_successes(count);
     }
 
     pub(super) fn add_failures(&mut self, now: ClusterTime, count: u32, is_first_attempt: bool) {
         self.last_failed_at = now;
         self.streak.get_or_insert((now, 0)).1 += u64::from(count);
-        if !is_first_attempt {
-            return;
-        }
-
-        self.outcomes = !(!self.outcomes).unbounded_shl(count);
-        if self.outcomes.trailing_ones() >= JOBS_MIN || self.outcomes.count_ones() >= FAILING_OF_16 {
-            self.failing_since.get_or_insert(now);
+        if is_first_attempt {
+            self.trend.add_failures(now, count);
         }
     }
 
     pub(super) fn add_error(&mut self, state: &State, job: (Partition, Seq), event: &LedgerEvent, text: &str) {
-        let text = longest_start(text, ERROR_BYTES_MAX).lines().next().unwrap_or_default();
         if self.errors.len() == ERRORS_MAX {
             self.errors.pop_front();
         }
-        let kind = kind_of(text);
-        let error = Error { kind, text: text.into(), count: event.count, job, at: state.time, wall: state.wall };
-        self.errors.push_back(error);
+        let line = ErrorLine::of(text);
+        self.errors.push_back(Error { line, count: event.count, job, at: state.time, wall: state.wall });
 
         if event.attempt.get() >= REPEATED_ATTEMPTS && !self.repeaters.contains(&job) {
             if self.repeaters.len() == REPEATERS_MAX {
@@ -84,14 +69,14 @@ impl Failures {
 
     /// Forgets failures that are over, so that they do not count against later jobs.
     pub(super) fn expire(&mut self, now: ClusterTime, jobs: JobCounts) {
+        self.trend.decay();
         if jobs.retrying > 0 || now.since_ms(self.last_failed_at) < QUIET_MS {
             return;
         }
 
         // A retry that is due, or runs, is not counted as retrying.
         if jobs.pending + jobs.running == 0 {
-            self.outcomes = 0;
-            self.failing_since = None;
+            self.trend = Trend::default();
             self.streak = None;
             self.repeaters.clear();
         }
@@ -110,7 +95,7 @@ impl Failures {
         }
 
         let unfinished = jobs.pending + jobs.retrying + jobs.running;
-        if let Some(since) = self.failing_since
+        if let Some(since) = self.trend.failing_since(now)
             && now.since_ms(since) >= FAILING_MS
             && unfinished + recently_dead() >= u64::from(JOBS_MIN)
         {
@@ -126,14 +111,17 @@ impl Failures {
     /// The commonest of the latest errors. Of equally common ones, it is the latest.
     pub(super) fn commonest(&self, state: &State, topic: TopicIncarnation) -> Option<CommonError> {
         // The errors from before a bad deploy say nothing about it.
-        let from = self.failing_since.map_or(0, |since| self.errors.partition_point(|error| error.at < since));
+        let since = self.trend.failing_since(state.time);
+        let from = since.map_or(0, |since| self.errors.partition_point(|error| error.at < since));
         let errors = || self.errors.range(from.saturating_sub(JOBS_MIN as usize)..);
-        let count_of = |kind| errors().filter(|error| error.kind == kind).map(|error| u64::from(error.count)).sum();
+        let count_of =
+            |group: &str| errors().filter(|error| error.line.group == group).map(|error| u64::from(error.count)).sum();
 
-        let latest = errors().max_by_key::<u64, _>(|error| count_of(error.kind))?;
+        let latest = errors().max_by_key::<u64, _>(|error| count_of(&error.line.group))?;
         Some(CommonError {
-            text: latest.text.to_string(),
-            count: count_of(latest.kind),
+            text: latest.line.text.clone(),
+            group: latest.line.group.clone(),
+            count: count_of(&latest.line.group),
             of: errors().map(|error| u64::from(error.count)).sum(),
             last_at_ms: latest.wall.get(),
             job_id: message_id(state, topic, latest.job.0, latest.job.1),
@@ -145,19 +133,8 @@ impl Failures {
     }
 }
 
-/// Hashes the words of an error, except those with a digit.
-fn kind_of(text: &str) -> u64 {
-    let mut hasher = Xxh3Default::new();
-    for word in text.split(' ').filter(|word| !word.bytes().any(|byte| byte.is_ascii_digit())) {
-        hasher.write(word.as_bytes());
-    }
-    hasher.finish()
-}
-
-/// Fewer jobs than this are "a few". So many failures in a row start the finding, and so many successes end it.
+/// Fewer jobs than this are "a few".
 const JOBS_MIN: u32 = 8;
-const FAILING_OF_16: u32 = 10;
-const RECOVERED_OF_16: u32 = 4;
 /// Outlasts a short outage of a service that the jobs call.
 const FAILING_MS: u64 = 20_000;
 const STREAK_MS: u64 = 600_000;
@@ -166,7 +143,6 @@ pub(super) const QUIET_MS: u64 = 300_000;
 /// The failures from which a job is not expected to succeed soon.
 pub(super) const REPEATED_ATTEMPTS: u32 = 4;
 const REPEATERS_MAX: usize = 16;
-/// With [`ERROR_BYTES_MAX`], this takes at most 8 KiB for a task.
+/// Takes at most 18 KiB for a task.
 const ERRORS_MAX: usize = 32;
-const ERROR_BYTES_MAX: usize = 200;
 const ERROR_KEPT_MS: u64 = 3_600_000;

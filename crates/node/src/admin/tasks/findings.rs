@@ -10,7 +10,7 @@ use mortarmq_shard::{State, Topic};
 use mortarmq_types::{MonotonicTime, Partition, Seq, TopicIncarnation};
 
 use super::failures::REPEATED_ATTEMPTS;
-use super::{Record, is_task, job_counts};
+use super::{Record, is_task, job_counts, queue_of};
 use crate::admin::Admin;
 use crate::admin::findings::{self, LASTING_S, count};
 use crate::base::Base;
@@ -30,6 +30,9 @@ pub(crate) fn view(
     let mut all = findings::about_topics(engine, consumers, admin, leads_since, visible);
     for finding in &mut all {
         reword(state, finding);
+        if finding.is_task && finding.kind == FindingKind::OldLease {
+            add_other_hung_jobs(base, admin, finding);
+        }
     }
 
     let mut repeaters = Vec::new();
@@ -78,6 +81,23 @@ fn reword(state: &State, finding: &mut Finding) {
     }
 }
 
+/// The finding names only the oldest lease, but a task knows when each of its jobs has started.
+fn add_other_hung_jobs(base: &Base, admin: &Admin, finding: &mut Finding) {
+    let Some((id, topic)) = finding.topic.as_ref().and_then(|name| base.state().topic_by_name(name)) else { return };
+    let (Some(group), Some(record)) = (queue_of(base.state(), topic), admin.tasks.records.get(&id)) else { return };
+
+    // A start is unknown only if it precedes this node's.
+    let hanging_ms = admin.oldest_leases.hanging_ms(topic.groups[QUEUE_GROUP], base.clock.last_turn());
+    let is_hung = |delivery| record.starts.of(delivery).is_none_or(|start| base.time().since_ms(start) >= hanging_ms);
+    let leases = group.partitions.made().flat_map(|(_, partition)| partition.leases());
+    finding.messages = leases.filter(|(_, lease)| is_hung(lease.delivery_id)).count().max(1) as u64;
+
+    if finding.messages > 1 {
+        finding.detail +=
+            &format!(", and {} for over {} s", count(finding.messages - 1, "other job"), hanging_ms / 1000);
+    }
+}
+
 fn failing(base: &Base, record: &Record, id: TopicIncarnation, topic: &Topic) -> Option<Finding> {
     let jobs = job_counts(base, id, topic);
     let age_s = record.failing_ms(base, jobs)? / 1000;
@@ -85,7 +105,7 @@ fn failing(base: &Base, record: &Record, id: TopicIncarnation, topic: &Topic) ->
 
     // A retry that is due is pending, as all of them soon are in a paused task.
     let (state, waiting) = if jobs.retrying > 0 { ("retrying", jobs.retrying) } else { ("pending", jobs.pending) };
-    let detail = format!("most of its recent jobs fail: {waiting} {state}, {} dead", jobs.dead);
+    let detail = format!("many of its recent jobs fail: {waiting} {state}, {} dead", jobs.dead);
     let command = format!("mortarmq jobs list --state {state},dead {}", topic_argument(&topic.name));
     let remedy = format!("fix the error or roll back the deploy; to see the jobs: {command}");
     Some(Finding {

@@ -11,6 +11,7 @@ pub(crate) mod findings;
 mod history;
 mod parents;
 mod times;
+mod trend;
 pub(crate) mod view;
 mod workers;
 
@@ -297,16 +298,26 @@ fn job_counts(base: &Base, id: TopicIncarnation, topic: &Topic) -> JobCounts {
     let state = base.state();
     let mut jobs = unfinished_jobs(base, topic);
 
-    if let Some(group) = queue_of(state, topic) {
-        let counters = state.counters(group);
-        jobs.done = counters.delivered;
-        jobs.canceled = group.partitions.made().map(|(_, own)| own.dropped_by(DropReason::Canceled)).sum();
-        jobs.dropped = counters.dropped - jobs.canceled;
-    }
-
     let dead_letters = state.dead_letters_of(id).and_then(|id| state.topics[&id].groups.get(DEAD_LETTER_GROUP));
-    jobs.dead = dead_letters.map_or(0, |id| state.counters(&state.groups[id]).depth);
-    jobs
+    let dead_letters = dead_letters.map(|id| &state.groups[id]);
+    jobs.dead = dead_letters.map_or(0, |group| state.counters(group).depth);
+    let Some(group) = queue_of(state, topic) else { return jobs };
+
+    let dropped_by =
+        |group: &Group, reason| group.partitions.made().map(|(_, own)| own.dropped_by(reason)).sum::<u64>();
+    let counters = state.counters(group);
+    let canceled = dropped_by(group, DropReason::Canceled);
+    let stopping: u64 = group.partitions.made().map(|(_, own)| own.canceled_leases()).sum();
+    let retried = dead_letters.map_or(0, |group| dropped_by(group, DropReason::Redriven));
+    let purged = counters.dlq.saturating_sub(retried + jobs.dead);
+
+    JobCounts {
+        running: jobs.running - stopping,
+        done: counters.delivered,
+        canceled: canceled + stopping,
+        dropped: counters.dropped - canceled + purged,
+        ..jobs
+    }
 }
 
 /// The saved value in which a job names the children that it waits for.

@@ -1,7 +1,7 @@
 //! Builds `GET /v1/tasks`, and the metrics of a task. One pass counts the jobs of all selected tasks, and only the listed ones get the rest.
 
 use mortarmq_admin_api::{TaskMetrics, TaskSchedule, TaskView, TasksView};
-use mortarmq_calls::TaskSelection;
+use mortarmq_calls::{TaskSelection, TaskWalk};
 use mortarmq_shard::declaration::TASK_SCHEDULE;
 use mortarmq_shard::{State, Topic};
 use mortarmq_types::TopicIncarnation;
@@ -13,6 +13,10 @@ use crate::base::Base;
 use crate::consume::Consumers;
 
 pub(crate) fn list(base: &Base, consumers: &Consumers, admin: &Admin, selection: &TaskSelection) -> TasksView {
+    if let Some(walk) = &selection.walk {
+        return TasksView { tasks: walked(base, selection, walk), ..TasksView::default() };
+    }
+
     let state = base.state();
     let search = selection.search.to_lowercase();
     let only = selection.name.as_ref().and_then(|name| state.topic_by_name(name));
@@ -21,8 +25,7 @@ pub(crate) fn list(base: &Base, consumers: &Consumers, admin: &Admin, selection:
     let mut view = TasksView::default();
     let mut rows = Vec::new();
     for (&id, topic) in state.topics.range(among) {
-        let is_visible = selection.visible.as_ref().is_none_or(|visible| visible.contains(&id));
-        if is_visible && is_task(topic) && is_found(topic, &search) {
+        if is_visible(selection, id) && is_task(topic) && is_found(topic, &search) {
             let task = counted(base, consumers, &admin.tasks, id, topic);
             view.total += 1;
             view.jobs += task.jobs;
@@ -39,6 +42,26 @@ pub(crate) fn list(base: &Base, consumers: &Consumers, admin: &Admin, selection:
     rows.sort_by_cached_key(|(_, task)| selection.order.key(task));
     view.tasks = rows.into_iter().take(selection.limit).map(|(id, task)| completed(base, admin, id, task)).collect();
     view
+}
+
+/// Stops at the walk's limit, so that a page of jobs does not pay for all tasks.
+fn walked(base: &Base, selection: &TaskSelection, walk: &TaskWalk) -> Vec<TaskView> {
+    let state = base.state();
+    let topics = state.names.range(walk.from.clone()..).map(|(_, id)| (*id, &state.topics[id]));
+    let included = topics.filter(|&(id, topic)| {
+        is_visible(selection, id) && is_task(topic) && walk.includes(&topic.name, || job_counts(base, id, topic))
+    });
+
+    let view = |(id, topic): (_, &Topic)| TaskView {
+        jobs: job_counts(base, id, topic),
+        name: topic.name.clone(),
+        ..TaskView::default()
+    };
+    included.take(walk.limit).map(|(id, topic)| view((id, &**topic))).collect()
+}
+
+fn is_visible(selection: &TaskSelection, id: TopicIncarnation) -> bool {
+    selection.visible.as_ref().is_none_or(|visible| visible.contains(&id))
 }
 
 /// The metrics of a topic, if it is a task.

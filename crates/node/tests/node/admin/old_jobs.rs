@@ -1,7 +1,8 @@
 //! The status of jobs as days pass, and after the deletion of a group (P4, P6).
 
-use mortarmq_admin_api::JobState;
+use mortarmq_admin_api::{JobCount, JobCriteria, JobState};
 use mortarmq_calls::{CatalogChange, JobAddress, JobFilter, JobResponse, SavedValues, queries};
+use mortarmq_calls::{Search, SearchGoal, SearchScope, SearchStart};
 use mortarmq_node::{AdminOperation, QueryResponse, Request};
 use mortarmq_shard::ledger::SavedValue;
 use mortarmq_shard::{SettleKind, Times};
@@ -100,6 +101,28 @@ impl Jobs {
             .unwrap();
     }
 
+    /// The sequences that a search finds, two in each step, and its totals. `between` runs after each step.
+    fn search(&mut self, states: &[JobState], mut between: impl FnMut(&mut Self)) -> (Vec<u64>, JobCount) {
+        let mut search = Search {
+            topic: "orders".into(),
+            scope: SearchScope::Jobs { group: None, states: states.to_vec() },
+            criteria: JobCriteria::default(),
+            from: SearchStart::Newest { partition: None, to_inclusive: None },
+            goal: SearchGoal::List { limit: 2, max_bytes: usize::MAX },
+        };
+        let (mut found, mut count) = (Vec::new(), JobCount::default());
+        loop {
+            let query = queries::Search { search: search.clone().into() };
+            let QueryResponse::Search(step) = self.rig.query(query.into()).unwrap().result.unwrap() else { panic!() };
+            found.extend(step.found.iter().map(|found| found.address.seq.get()));
+            count.add(step.count);
+
+            let Some(next) = step.next else { return (found, count) };
+            search.from = SearchStart::At(next);
+            between(self);
+        }
+    }
+
     fn delete(&mut self, group: &str) -> Result<(), String> {
         let delete = AdminOperation::DeleteGroup { topic: "orders".into(), group: group.into() };
         self.rig.admin(delete).unwrap().result.map(drop).map_err(|failure| failure.message)
@@ -133,6 +156,49 @@ fn p4_jobs_wait_for_their_first_worker() {
         jobs.pass_days(30);
         assert_eq!(jobs.work("default", &succeed()), kept, "{preset} at {version}");
     }
+}
+
+#[test]
+fn search_finds_each_job_once_while_retention_removes_messages() {
+    let mut jobs = Jobs::new(6, &json!({"preset": "jobs"}));
+    jobs.enqueue(6);
+    jobs.work("default", &fail("the bank is down"));
+    assert_eq!(jobs.search(&[], |_| ()).0, [6, 5, 4, 3, 2, 1], "a message and its dead letter are one job");
+
+    let mut days = [9].into_iter();
+    let (mut found, count) = jobs.search(&[], |jobs| days.by_ref().for_each(|days| jobs.pass_days(days)));
+    found.sort_unstable();
+    assert_eq!((found, count.states["dead"]), (vec![1, 2, 3, 4, 5, 6], 6));
+
+    jobs.retry(3);
+    assert_eq!(jobs.search(&[JobState::Pending], |_| ()).0, [3], "only its settled dead letter has its message");
+    assert_eq!(jobs.search(&[JobState::Dead], |_| ()).1.count, 5);
+    assert_eq!(jobs.search(&[], |_| ()).1.count, 6);
+}
+
+#[test]
+fn search_omits_a_job_after_its_retention() {
+    let mut jobs = Jobs::new(6, &json!({"preset": "jobs"}));
+    let delayed = publish_timed(jobs.topic, 0, 0..1, b"", Times { delay_ms: 365 * DAY_MS, ttl_ms: 0 });
+    jobs.rig.request(CONNECTION, vec![delayed]).unwrap();
+    jobs.enqueue(1);
+    jobs.work("default", &succeed());
+    assert_eq!(jobs.search(&[], |_| ()).0, [2, 1]);
+
+    jobs.pass_days(40);
+    assert_eq!(jobs.search(&[], |_| ()).0, [1]);
+}
+
+#[test]
+fn search_reports_an_unreadable_record() {
+    let mut jobs = Jobs::new(6, &json!({"preset": "jobs"}));
+    jobs.enqueue(40);
+    jobs.pass_days(0);
+    crate::dead_letters::copies::flip(&jobs.rig, jobs.topic, 17);
+
+    let (found, count) = jobs.search(&[], |_| ());
+    assert_eq!(found, Vec::from_iter((1..=40).rev().filter(|seq| *seq != 17)));
+    assert_eq!((count.skipped.len(), count.skipped[0].count), (1, Some(1)));
 }
 
 #[test]

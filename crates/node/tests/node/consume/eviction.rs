@@ -72,6 +72,7 @@ impl Queue {
 
     fn begin_redrive(&mut self, reason: Option<&str>) {
         let redrive = DeadLetterOperation {
+            criteria: Default::default(),
             topic: "orders".to_owned(),
             action: DeadLetterAction::Redrive,
             partition: None,

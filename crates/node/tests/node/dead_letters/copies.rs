@@ -76,7 +76,7 @@ fn dead_letters_of(rig: &Rig, topic: &str) -> TopicIncarnation {
 }
 
 /// Flips a bit of a record's body.
-pub(super) fn flip(rig: &Rig, topic: TopicIncarnation, seq: u64) {
+pub(crate) fn flip(rig: &Rig, topic: TopicIncarnation, seq: u64) {
     let file = |ending: &str| {
         let ends = |path: &PathBuf| path.extension().is_some_and(|found| found == ending);
         files_of(&rig.disk, topic).into_keys().find(ends).expect("a file")

@@ -1,6 +1,6 @@
 //! Tests of dead letters and redrives.
 
-mod copies;
+pub(crate) mod copies;
 mod forwarding;
 mod redrive;
 mod redrive_runs;

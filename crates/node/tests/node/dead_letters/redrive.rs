@@ -54,6 +54,7 @@ fn send_settle(rig: &mut Rig, delivery: &Delivery, kind: SettleKind) -> Result<S
 
 fn all(action: DeadLetterAction) -> DeadLetterOperation {
     DeadLetterOperation {
+        criteria: Default::default(),
         topic: "orders".to_owned(),
         action,
         partition: None,

@@ -205,8 +205,18 @@ impl RandomRun {
         let limit = (self.random.below(2) == 0).then(|| 1 + self.random.below(3));
         let (partition, reason, rate, dry_run) = (None, None, None, false);
         let topic = "orders".to_owned();
-        let operation =
-            DeadLetterOperation { topic, action, partition, sequences, reason, limit, rate, wait_ms: Some(0), dry_run };
+        let operation = DeadLetterOperation {
+            criteria: Default::default(),
+            topic,
+            action,
+            partition,
+            sequences,
+            reason,
+            limit,
+            rate,
+            wait_ms: Some(0),
+            dry_run,
+        };
         // The affected messages are unknown until the operation completes. They are dead ones, not acked ones.
         match action {
             DeadLetterAction::Purge => self.record.may_be_settled.extend(1..=self.record.sent),
@@ -392,6 +402,7 @@ impl RandomRun {
                 let (partition, reason, limit, rate, dry_run) = (None, None, None, None, false);
                 let topic = "orders".to_owned();
                 let operation = DeadLetterOperation {
+                    criteria: Default::default(),
                     topic,
                     action,
                     partition,

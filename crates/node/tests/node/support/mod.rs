@@ -266,6 +266,8 @@ impl Rig {
             ReadJob::Trace { .. }
             | ReadJob::Status(_)
             | ReadJob::History(_)
+            | ReadJob::Search(_)
+            | ReadJob::Matching { .. }
             | ReadJob::Since { .. }
             | ReadJob::Keys { .. }
             | ReadJob::File { .. }
@@ -458,9 +460,12 @@ impl Rig {
             ReadJob::Index { topic, partition, from, max } => {
                 self.reader.read_index(topic, partition, from, max as usize).map_or_else(failed, ReadResult::Index)
             }
-            ReadJob::RebuiltIndex { .. } | ReadJob::Status(_) | ReadJob::History(_) | ReadJob::Keys { .. } => {
-                mortarmq_node::drive::read(&self.reader, &job)
-            }
+            ReadJob::RebuiltIndex { .. }
+            | ReadJob::Status(_)
+            | ReadJob::History(_)
+            | ReadJob::Search(_)
+            | ReadJob::Matching { .. }
+            | ReadJob::Keys { .. } => mortarmq_node::drive::read(&self.reader, &job),
             ReadJob::Since { topic, ends, time } => {
                 let since = |(number, end): (usize, &Seq)| {
                     self.reader.first_since(topic, Partition::from_index(number), Seq::FIRST, *end, time)

@@ -34,7 +34,7 @@ struct Fixture {
     journal: Receiver<JournalJob>,
     segments: Receiver<SegmentJob>,
     receiver: ConnectionReceiver,
-    _others: ([Receiver<ReadTask>; 3], Receiver<u64>, WakeTask),
+    _others: ([Receiver<ReadTask>; 4], Receiver<u64>, WakeTask),
 }
 
 impl Fixture {

@@ -70,6 +70,7 @@ fn pending_jobs_are_listed_with_ids_and_values() {
     mail.with("Mortar-Delay-Ms", "3600000").produce("", "secret").expect(202);
     let listed = node.rows(&["jobs", "list", "mail", "--json"]);
     assert!(listed.contains("acme") && listed.contains("delayed") && !listed.contains("secret"), "{listed}");
+    assert!(!listed.contains(r#""value":null"#), "a value that was not read is left out: {listed}");
     let delayed = node.rows(&["jobs", "list", "mail", "--state", "delayed"]);
     node.rows(&["jobs", "cancel", delayed.split('\t').next().unwrap()]);
 

@@ -63,7 +63,7 @@ fn each_job_is_in_the_list_of_its_state() {
         assert_eq!(fields(&mail, &format!("state={state}"), "/message")[0], Value::Null);
         assert_eq!(fields(&mail, &format!("state={state}&include_messages=true"), "/message/payload")[0], 1);
     }
-    for query in ["", "state=acked", "state=dead&max_payload_bytes=1", "state=dead&page_token=x"] {
+    for query in ["state=acked", "state=dead&max_payload_bytes=1", "state=dead&page_token=x"] {
         mail.get(&format!("/jobs?{query}")).expect(400);
     }
 }

@@ -10,6 +10,7 @@ mod lists;
 mod results;
 mod running;
 mod saved;
+mod search;
 mod signals;
 mod statuses;
 mod steps;

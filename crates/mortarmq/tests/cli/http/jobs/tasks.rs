@@ -9,7 +9,7 @@ use crate::http::LONG;
 use crate::http::client::{Api, Topic, assert_fields, column, handle};
 use crate::support::{Cluster, wait_for};
 
-fn task(api: &Api, name: &str) -> Topic {
+pub(super) fn task(api: &Api, name: &str) -> Topic {
     let hour_ms = 3_600_000;
     let settings = json!({
         "preset": "jobs", "partitions": 1, "lease_ms": hour_ms, "retry_backoff_base_ms": hour_ms, "retry_backoff_max_ms": hour_ms,
@@ -23,7 +23,7 @@ fn heartbeat(task: &Topic, phase: &str, tasks: Value) {
 }
 
 /// Gives `mail` one job in each state but `dropped`, and returns the id of the running one.
-fn fill_states(mail: &Topic) -> String {
+pub(super) fn fill_states(mail: &Topic) -> String {
     mail.fill(6);
     let taken = mail.take_batch("max=4");
     mail.settle(&taken[0], "").expect(204);
@@ -35,7 +35,7 @@ fn fill_states(mail: &Topic) -> String {
 }
 
 /// The task and the state of each job, from all pages.
-fn all_jobs(api: &Api, query: &str) -> Vec<String> {
+pub(super) fn all_jobs(api: &Api, query: &str) -> Vec<String> {
     let mut jobs = Vec::new();
     let mut token = String::new();
     loop {
@@ -108,6 +108,33 @@ fn worker_is_listed_with_its_jobs_until_it_stops() {
 }
 
 #[test]
+fn renewal_names_the_worker_of_a_job_after_a_restart() {
+    let (mut node, api) = Cluster::single();
+    let mail = task(&api, "mail");
+    mail.fill(1);
+    let renewal = json!({"topic": "mail", "receipt_handle": handle(&mail.take("")), "action": "extend"});
+
+    node.nodes[0].kill();
+    node.serve(&[0]);
+    heartbeat(&mail, "start", json!([{"topic": "mail"}]));
+    mail.api.post("/v1/work", json!({"settle": [renewal]})).expect(200);
+    assert_fields(&api.get("/v1/workers").json()["workers"][0], json!({"running": 1, "free_slots": 3}));
+    assert_eq!(mail.get("/jobs/0/0").json()["worker"]["client"], "test web-1:77");
+}
+
+#[test]
+fn canceled_job_that_still_runs_has_one_state() {
+    let (_node, api) = Cluster::single();
+    let mail = task(&api, "mail");
+    mail.fill(1);
+    mail.take("");
+    mail.post("/jobs/0/0/cancel?running=true", "").expect(200);
+
+    assert_fields(&api.get("/v1/tasks/mail").json()["jobs"], json!({"running": 0, "canceled": 1}));
+    assert_eq!(all_jobs(&api, "state=canceled"), ["mail canceled"]);
+}
+
+#[test]
 fn jobs_of_all_tasks_are_listed_by_state() {
     let (_node, api) = Cluster::single();
     fill_states(&task(&api, "mail"));
@@ -122,7 +149,7 @@ fn jobs_of_all_tasks_are_listed_by_state() {
     assert_eq!(all_jobs(&api, "task=Sms&state=pending"), ["Sms pending"; 2]);
     assert_eq!(api.get("/v1/jobs?state=running").json()["jobs"][0]["message"]["payload"], 3);
 
-    api.get("/v1/jobs?state=done").expect_refused(400, "state must be");
+    api.get("/v1/jobs?state=finished").expect_refused(400, "state must be");
     api.get("/v1/jobs?page_token=x").expect_refused(400, "page_token");
 }
 
@@ -212,7 +239,7 @@ fn paused_task_whose_workers_die_is_shown_as_both() {
         found.as_array().unwrap().iter().find(|finding| finding["kind"] == "failing_task").cloned()
     };
     let finding = wait_for(Duration::from_secs(60), failing);
-    assert_eq!(finding["detail"], "most of its recent jobs fail: 10 retrying, 0 dead");
+    assert_eq!(finding["detail"], "many of its recent jobs fail: 10 retrying, 0 dead");
     assert_eq!(finding["error"], "the worker died, or lost contact with the broker");
     assert!(cluster.nodes[0].rows(&["tasks"]).starts_with("mail\tfailing, paused\t"));
 

@@ -145,6 +145,40 @@ fn short_outage_and_scattered_failures_raise_nothing() {
 }
 
 #[test]
+fn half_failing_task_stays_flagged_through_batches_of_acks() {
+    let mut task = Queue::task(HOUR_MS);
+    for second in 0..30 {
+        task.run(9, &failure("refused"));
+        task.run(9, &SettleKind::Ack);
+        assert!(second < 21 || task.view().failing, "after {second} s");
+        task.rig.advance(1000).unwrap();
+    }
+}
+
+#[test]
+fn commonest_error_keeps_its_status_code() {
+    let mut task = Queue::task(HOUR_MS);
+    for order in 0..20 {
+        task.run(1, &failure(&format!("HTTP 401 for order {order}")));
+    }
+    task.run(1, &failure("HTTP 500 for order 1"));
+
+    let error = task.view().error.unwrap();
+    assert_eq!((&*error.text, &*error.group, error.count), ("HTTP 401 for order 19", "HTTP 401 for order #", 20));
+}
+
+#[test]
+fn every_hung_job_is_counted() {
+    let mut task = Queue::task(HOUR_MS);
+    task.start(3);
+    task.rig.advance(30_000).unwrap();
+    task.start(1);
+
+    let hung = task.task_findings_after(15).remove(0);
+    assert_eq!((hung.kind, hung.messages), (FindingKind::OldLease, 3));
+}
+
+#[test]
 fn times_count_from_the_due_time_and_the_start() {
     let mut task = Queue::new(json!({"preset": "jobs", "lease_ms": HOUR_MS}));
     task.publish(0..1, 0);
