@@ -2,12 +2,13 @@
 
 use std::collections::BTreeSet;
 
+use futures_util::future::join_all;
 use mortarmq_calls::{ErrorCode, Failure, JobAddress, JobFilter, QueryReply, TaskSelection, TaskWalk};
 use mortarmq_shard::queue::QUEUE_GROUP;
 use mortarmq_types::{Partition, Seq};
 
-use super::confirmed;
 use super::list::{JobSelection, ListedJob};
+use super::{JOBS_AT_ONCE, confirmed};
 use crate::access::login::Caller;
 use crate::queue::Queue;
 use crate::tasks::Window;
@@ -83,35 +84,62 @@ impl Queue {
             let first_task = from.map(|from| from.task.clone()).unwrap_or_default();
             let walk = TaskWalk { from: first_task, having: Some(filter), limit: lists_left + 1, ..tasks.walk() };
 
-            for name in confirmed(self.walk_tasks(caller, tasks, walk, false).await)? {
-                let first = JobCursor::first_of(state, &name);
-                let start = from.filter(|from| from.task == first.task).cloned().unwrap_or(first);
+            let names = confirmed(self.walk_tasks(caller, tasks, walk, false).await)?;
+            let start_of = |name: &String| {
+                let first = JobCursor::first_of(state, name);
+                from.filter(|from| from.task == first.task).cloned().unwrap_or(first)
+            };
+
+            let mut rest = &names[..];
+            while let Some(name) = rest.first() {
                 if found.len() >= *limit || lists_left == 0 {
-                    return Ok((found, Some(start)));
+                    return Ok((found, Some(start_of(name))));
                 }
-                lists_left -= 1;
 
-                // The exclusive queue of another user must not fail the whole list.
-                if caller.check_lock(&self.catalog(), &name).is_err() {
-                    continue;
-                }
-                let JobCursor { partition, seq, .. } = start;
-                let group = Some(QUEUE_GROUP.to_owned());
-                let first = JobAddress { topic: name, group, partition, seq, incarnation: None };
+                // One task may fill the page, so more are asked at once only after some have not.
+                let width = (LISTS_MAX - lists_left).clamp(1, JOBS_AT_ONCE).min(lists_left).min(rest.len());
+                let (chunk, later) = rest.split_at(width);
+                rest = later;
+                lists_left -= width;
+
                 let selection = JobSelection { filter, limit: limit - found.len(), includes_messages: false };
-                let (jobs, next) = match self.find_positions(caller, first, selection).await {
-                    // The task was deleted after it was counted.
-                    Err(failure) if failure.code == ErrorCode::UnknownTopic => continue,
-                    positions => positions?,
-                };
+                let lists = chunk.iter().map(|name| self.positions_in_task(caller, name, start_of(name), selection));
+                for (name, list) in chunk.iter().zip(join_all(lists).await) {
+                    let (jobs, next) = list?;
+                    let room = limit - found.len();
+                    let next = jobs.get(room).map(|job| (job.partition, job.seq)).or(next);
 
-                found.extend(jobs.into_iter().map(|job| (state, job)));
-                if let Some((partition, seq)) = next {
-                    return Ok((found, Some(JobCursor { partition, seq, ..start })));
+                    found.extend(jobs.into_iter().take(room).map(|job| (state, job)));
+                    if let Some((partition, seq)) = next {
+                        return Ok((found, Some(JobCursor { partition, seq, ..start_of(name) })));
+                    }
                 }
             }
         }
         Ok((found, None))
+    }
+
+    async fn positions_in_task(
+        &self,
+        caller: &Caller,
+        name: &str,
+        JobCursor { partition, seq, .. }: JobCursor,
+        selection: JobSelection,
+    ) -> Result<(Vec<JobAddress>, Option<(Partition, Seq)>), Failure> {
+        // The exclusive queue of another user must not fail the whole list.
+        if caller.check_lock(&self.catalog(), name).is_err() {
+            return Ok(Default::default());
+        }
+
+        let (topic, group) = (name.to_owned(), Some(QUEUE_GROUP.to_owned()));
+        match self
+            .find_positions(caller, JobAddress { topic, group, partition, seq, incarnation: None }, selection)
+            .await
+        {
+            // The task was deleted after it was counted.
+            Err(failure) if failure.code == ErrorCode::UnknownTopic => Ok(Default::default()),
+            positions => positions,
+        }
     }
 
     /// The names of the tasks that a walk visits. With `is_partial`, it leaves out the shards without a leader, and is then stale.
@@ -156,5 +184,5 @@ impl JobCursor {
     }
 }
 
-/// The lists that one page reads, one after the other.
+/// The lists that one page reads.
 const LISTS_MAX: usize = 100;
