@@ -1,3 +1,7 @@
+import os
+from pathlib import Path
+from urllib.parse import urlsplit
+
 import pytest
 from playwright.sync_api import expect
 
@@ -5,6 +9,8 @@ from browser import chromium
 from harness.nodes import Cluster, Node, running
 
 expect.set_options(timeout=20_000)
+
+WEB = Path(__file__).parents[2] / "crates/console/web"
 
 # The types of the API's responses are not checked at run time, so a missing field would show up as one of these words.
 WATCH = r"""
@@ -14,6 +20,10 @@ new MutationObserver(() => {
   if (found) reportError(found[0]);
 }).observe(document, { subtree: true, childList: true, characterData: true, attributes: true });
 """
+
+
+def serve_from_tree(route):
+    route.fulfill(path=WEB / urlsplit(route.request.url).path.partition("/console/")[2])
 
 
 @pytest.fixture(scope="session")
@@ -30,6 +40,8 @@ def page(browser):
         context.set_default_timeout(20_000)
         context.on("weberror", lambda error: faults.append(error.error))
         context.add_init_script(WATCH)
+        if os.environ.get("CONSOLE_FROM_TREE"):
+            context.route("**/console/**/*.{js,css}", serve_from_tree)
         yield context.new_page()
     assert not faults
 
