@@ -38,6 +38,24 @@ def test_saving_grants_keeps_the_changes_of_others(page, node):
     assert node.http("GET", "/v1/users/anna").json()["grants"] == grants(produce="orders new", read="audit")
 
 
+def test_a_revocation_during_the_save_of_grants_is_a_conflict(page, node):
+    before = grants(produce="orders salaries")
+    node.http("POST", "/v1/users", {"username": "anna", "password": "a long password", "grants": before})
+
+    def revoke_first(route):
+        node.http("PUT", "/v1/users/anna/grants", {"grants": grants(produce="orders")})
+        route.continue_()
+
+    page.goto(f"{node.console}#/users")
+    page.route("**/grants", revoke_first, times=1)
+    press(page, "Grants…")
+    enter(page, "Read", "audit")
+    expect(page.locator("dialog .notice.bad")).to_be_visible()
+    press(page, "Save")
+    expect(page.get_by_role("dialog")).to_have_count(0)
+    assert node.http("GET", "/v1/users/anna").json()["grants"] == grants(produce="orders", read="audit")
+
+
 def test_a_double_click_or_a_held_key_publishes_once(page, node):
     page.goto(f"{node.console}#/topics/orders")
     press(page, "Publish a message")

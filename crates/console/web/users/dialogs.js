@@ -50,8 +50,8 @@ function grantsDialog({ username, grants = [] }) {
   const { fields, apply } = grantFields(grants);
   changeDialog(`Grants of ${username}`, fields, "Save", async () => {
     /** @type {UserView} */
-    const current = await request("GET", userPath(username));
-    await request("PUT", userPath(username, "grants"), { body: { grants: apply(current.grants ?? []) } });
+    const { grants: expected = [] } = await request("GET", userPath(username));
+    await request("PUT", userPath(username, "grants"), { body: { grants: apply(expected), expected } });
     return undefined;
   });
 }
