@@ -25,6 +25,8 @@ PAGES = {
     "tasks": "tasks",
     "task": "tasks/invoices",
     "jobs": "jobs",
+    "search": "jobs?search=order+999&tag=customer:7",
+    "dead-task-jobs": "jobs?state=dead",
     "workers": "workers",
     "overview": "overview",
     "shards": "shards",
@@ -51,7 +53,7 @@ PAGES = {
     "users": "users",
     "dead-letter-topics": "dead-letters",
     "dead-letters": "topics/orders/dead-letters",
-    "cause": "topics/orders/dead-letters?reason=rejected&error=card+declined",
+    "cause": "topics/orders/dead-letters?error_group=card+declined",
     "dead-letter": "topics/orders/dead-letters/0/1",
     "settings": "topics/orders/settings",
     "snippets": "topics/orders/snippets",
@@ -103,7 +105,8 @@ def hold_jobs(node: Node) -> None:
 def end_jobs(node: Node) -> None:
     """Creates a topic with a job that has a result, and a dead one with a stack trace."""
     create(node, "invoices", preset="jobs")
-    publish(node, "invoices", [{"payload": {"order": order}} for order in [998, 999]])
+    headers = {"mortarmq-tags": '["customer:7", "region:eu"]'}
+    publish(node, "invoices", [{"payload": {"order": order}, "headers": headers} for order in [998, 999]])
     finish(node, "invoices", result={"invoice": 9007199254740993, "url": "https://example.com/invoices/998.pdf"})
     reject(node, "invoices", 1, STACK_TRACE)
 

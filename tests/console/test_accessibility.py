@@ -57,6 +57,7 @@ def test_every_page_and_dialog_passes_axe_and_fits_the_screen(page, tmp_path, th
             PAGES["exchanges"]: ["Create an exchange"],
             PAGES["exchange"]: ["Publish a", "Add a binding", "Delete"],
             PAGES["users"]: ["Create a user"],
+            PAGES["dead-job"]: ["Purge"],
             PAGES["message"]: ["Publish again"],
             PAGES["delayed-job"]: ["Reschedule", "Cancel"],
             PAGES["topic-schedules"]: ["Create a schedule", "Run now", "Delete"],

@@ -6,7 +6,7 @@ import time
 import pytest
 from playwright.sync_api import expect
 
-from browser import consume, create, publish, reject, settle
+from browser import MARKUP, consume, create, publish, reject, settle
 from harness import until
 
 
@@ -31,7 +31,7 @@ def test_a_purge_needs_confirmation_and_touches_only_its_cause(page, node):
     fail(node, 40, "card declined")
     page.goto(f"{node.console}#/topics/orders/dead-letters")
     rows = page.locator("tbody tr")
-    expect(rows).to_contain_text(["40rejectedcard declined", "3rejectedtimed out"])
+    expect(rows).to_contain_text(["40card declined", "3timed out"])
     rows.first.get_by_role("button", name="Purge").click()
     expect(page.get_by_role("dialog")).to_contain_text("40 dead letters would be purged")
     page.keyboard.press("Enter")
@@ -44,7 +44,7 @@ def test_a_purge_needs_confirmation_and_touches_only_its_cause(page, node):
     fail(node, 1, "card declined")
     confirm.click()
     expect(page.get_by_role("dialog")).to_contain_text("40 dead letters purged")
-    expect(rows).to_contain_text(["1rejectedcard declined", "3rejectedtimed out"])
+    expect(rows).to_contain_text(["1card declined", "3timed out"])
 
 
 def test_a_redrive_shows_its_progress_and_can_be_stopped(page, node):
@@ -78,24 +78,59 @@ def test_a_stopped_purge_says_how_many_were_done(page, node):
     expect(page.get_by_role("dialog")).to_contain_text("Stopped: 1 dead letter purged")
 
 
-def test_many_dead_letters_are_read_in_steps_and_redriven_by_cause(page, node):
+def test_a_redrive_of_one_error_takes_all_of_its_dead_letters(page, node):
     create(node, "orders")
-    fail(node, 2500, "timed out")
-    fail(node, 5, "card declined")
+    for _ in range(3):
+        fail(node, 400, "timed out")
+        fail(node, 600, "junk")
     page.goto(f"{node.console}#/topics/orders/dead-letters")
-    expect(page.get_by_role("heading", name="2,505 dead letters")).to_be_visible()
-    expect(page.get_by_text("cover the first 2,000")).to_be_visible()
-    page.get_by_role("button", name="Read more").click()
+    expect(page.get_by_role("heading", name="3,000 dead letters")).to_be_visible()
+
     rows = page.locator("tbody tr")
-    expect(rows).to_contain_text(["2,500rejectedtimed out", "5rejectedcard declined"])
-    fail(node, 1, "late")
-    page.get_by_role("button", name="Read again").click()
-    page.get_by_role("button", name="Read more").click()
-    expect(rows).to_have_count(3)
-    rows.first.get_by_role("button", name="Redrive").click()
-    page.get_by_role("button", name="Redrive 2,500 dead letters").click()
-    expect(page.get_by_role("dialog")).to_contain_text("2,500 dead letters redriven")
-    assert (unsettled(node), node.balance("orders")["depth"]) == (6, 2500)
+    rows.filter(has_text="timed out").get_by_role("button", name="Redrive").click()
+    page.get_by_role("button", name="Redrive 1,200 dead letters").click()
+    expect(page.get_by_role("dialog")).to_contain_text("1,200 dead letters redriven")
+    expect(rows).to_have_text([re.compile("^1,800junk")])
+    assert (unsettled(node), node.balance("orders")["depth"]) == (1800, 1200)
+
+
+def test_status_codes_and_tracebacks_are_told_apart(page, node):
+    create(node, "orders")
+    traceback = 'Traceback (most recent call last):\n  File "a.py", line 3\n'
+    errors = ["webhook answered 503", "webhook answered 400", "KeyError: 'a'", "OSError: full"]
+    for count, error in enumerate(reversed(errors), 1):
+        fail(node, count, traceback + error if "Error" in error else error)
+    page.goto(f"{node.console}#/topics/orders/dead-letters")
+    expect(page.locator("tbody a")).to_have_text(errors)
+
+
+def test_one_exact_text_of_a_group_is_purged(page, node):
+    create(node, "orders")
+    for count, shelf in [(3, 17), (2, 18)]:
+        fail(node, count, f"{MARKUP} shelf {shelf} is empty")
+    page.goto(f"{node.console}#/topics/orders/dead-letters")
+    page.get_by_text("2 exact texts").click()
+    texts = page.locator("tbody li")
+    expect(texts).to_contain_text([f"3 × {MARKUP} shelf 17 is empty", f"2 × {MARKUP} shelf 18 is empty"])
+
+    texts.last.get_by_role("button", name="Purge").click()
+    expect(page.get_by_role("dialog")).to_contain_text("shelf 18 is empty")
+    page.get_by_role("button", name="Purge 2 dead letters").click()
+    expect(page.locator("tbody tr")).to_contain_text([f"3{MARKUP} shelf 17 is empty"])
+
+
+def test_all_means_the_matches_of_the_filter(page, node):
+    create(node, "orders", partitions=2)
+    tagged = [{"payload": 1, "headers": {"mortarmq-tags": f'["shop:{number % 3}"]'}} for number in range(12)]
+    publish(node, "orders", tagged)
+    reject(node, "orders", 12, "junk")
+    page.goto(f"{node.console}#/topics/orders/dead-letters?tag=shop:1")
+    expect(page.get_by_role("group", name="Dead letters").get_by_role("link")).to_have_count(4)
+
+    page.get_by_role("button", name="Purge all").click()
+    page.get_by_role("button", name="Purge 4 dead letters").click()
+    expect(page.get_by_text("No dead letter matches")).to_be_visible()
+    assert unsettled(node) == 8
 
 
 def test_a_dry_run_says_why_a_dead_letter_cannot_be_redriven(page, node):
@@ -137,11 +172,11 @@ def test_an_open_dialog_does_not_act_on_a_later_topic_of_the_same_name(page, nod
 def test_a_dialog_names_its_cause(page, node):
     create(node, "orders")
     fail(node, 2, "card declined")
-    for path, name in [("", "Purge…"), ("?reason=rejected&error=card+declined", "Redrive…"), ("/0/1", "Purge…")]:
+    for path, name in [("", "Purge…"), ("?error_group=card+declined", "Redrive…"), ("/0/1", "Purge…")]:
         page.goto(f"{node.console}#/topics/orders/dead-letters{path}")
         page.reload()
         page.get_by_role("button", name=name).click()
-        expect(page.get_by_role("dialog")).to_contain_text("rejected card declined")
+        expect(page.get_by_role("dialog")).to_contain_text("card declined")
 
 
 def test_causes_keep_their_place_and_the_focus(page, node):
@@ -153,13 +188,13 @@ def test_causes_keep_their_place_and_the_focus(page, node):
     purge = rows.filter(has_text="precious").get_by_role("button", name="Purge")
     purge.focus()
     fail(node, 2, "precious")
-    expect(rows).to_contain_text(["5rejectedjunk", "6rejectedprecious"])
+    expect(rows).to_contain_text(["5junk", "6precious"])
     node.http("POST", "/v1/topics/orders/dlq", {"action": "purge", "limit": 5})
     expect(rows).to_have_count(1)
     expect(purge).to_be_focused()
     top = purge.bounding_box()["y"]
     fail(node, 500, "flood")
-    expect(page.get_by_text("have changed")).to_be_visible()
+    expect(rows).to_have_count(2)
     assert purge.bounding_box()["y"] == top
 
 
@@ -175,7 +210,7 @@ def test_dead_letters_that_arrive_after_the_dry_run_stay(page, node, verb):
     fail(node, 30, "precious")
     confirm.click()
     expect(page.get_by_role("dialog").locator(".notice.good")).to_have_text(re.compile("^2 dead letters"))
-    expect(page.locator("tbody tr")).to_have_text([re.compile("^30rejectedprecious")])
+    expect(page.locator("tbody tr")).to_have_text([re.compile("^30precious")])
 
 
 def test_the_button_counts_dead_letters_that_may_qualify_later(page, node):
@@ -212,20 +247,7 @@ def test_a_purged_cause_leaves_a_long_list(page, node):
     rows.first.get_by_role("button", name="Purge").click()
     page.get_by_role("button", name="Purge 300").click()
     page.get_by_role("button", name="Close").click()
-    expect(rows).to_have_text([re.compile("^250rejectedtimed out")])
-
-
-def test_a_link_to_an_unread_cause_says_what_was_read(page, node):
-    create(node, "orders")
-    fail(node, 2100, "junk")
-    fail(node, 5, "late")
-    page.goto(f"{node.console}#/topics/orders/dead-letters?reason=rejected&error=late")
-    expect(page.get_by_text("not among the first 2,000 dead letters")).to_be_visible()
-    page.get_by_role("button", name="Read more").click()
-    expect(page.locator("tbody tr")).to_have_count(5)
-    fail(node, 1, "later")
-    page.goto(f"{node.console}#/topics/orders/dead-letters?reason=rejected&error=later")
-    expect(page.get_by_text("when they were last read")).to_be_visible()
+    expect(rows).to_have_text([re.compile("^250timed out")])
 
 
 def test_a_settled_dead_letter_says_so_and_offers_no_actions(page, node):
@@ -252,8 +274,8 @@ def test_causes_ignore_numbers_and_ids(page, node):
         fail(node, 1, error)
 
     page.goto(f"{node.console}#/topics/orders/dead-letters")
-    expect(page.locator("tbody a")).to_have_text(["order # not found", "HTTP 503", "HTTP 404", "took 30s"])
+    expect(page.locator("td > .error-line a")).to_have_text(["order # not found", "HTTP 404", "HTTP 503", "took 30s"])
     expect(page.locator(".notice")).to_have_count(0)
 
-    page.get_by_role("link", name="not found").click()
-    expect(page.locator("tbody tr")).to_contain_text(errors)
+    page.get_by_role("link", name="order # not found").click()
+    expect(page.get_by_role("group", name="Dead letters").locator("tbody tr")).to_contain_text(errors[::-1])

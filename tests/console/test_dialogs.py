@@ -7,42 +7,12 @@ from browser import MARKUP, consume, create, declare, publish
 from harness import until
 from test_dead_letters import fail
 from test_jobs import HOUR_MS, open_job, press, status
-from test_steps import rows, start_parent, states
+from test_steps import start_parent, states
 
 
 @pytest.fixture
 def dialog(page):
     return page.get_by_role("dialog")
-
-
-def test_actions_on_partly_read_dead_letters_say_what_they_cover(page, node, dialog):
-    create(node, "orders")
-    for _ in range(3):
-        fail(node, 400, "timed out")
-        fail(node, 600, "junk")
-    page.goto(f"{node.console}#/topics/orders/dead-letters")
-    causes = rows(page, "Causes")
-    expect(causes).to_contain_text(["≥ 1,200rejectedjunk", "≥ 800rejectedtimed out"])
-
-    causes.last.get_by_role("button", name="Redrive").click()
-    expect(dialog).to_contain_text("1,000 dead letters were not read. Any of them with this cause stay.")
-    press(page, "Redrive 800 dead letters")
-    expect(dialog).to_contain_text("800 dead letters redriven")
-    expect(dialog).to_contain_text("Any of them with this cause stay.")
-
-    press(page, "Close")
-    expect(page.get_by_role("heading", name="2,200 dead letters")).to_be_visible()
-    press(page, "Purge all…")
-    expect(dialog).to_contain_text("were not read. This includes them, whatever their cause.")
-
-
-def test_an_action_on_a_cause_lists_its_exact_errors(page, node, dialog):
-    create(node, "orders")
-    for count, code in [(1, 400), (3, 503)]:
-        fail(node, count, f"{MARKUP} answered {code}")
-    page.goto(f"{node.console}#/topics/orders/dead-letters")
-    press(page, "Purge…")
-    expect(rows(page, "Exact errors")).to_have_text([f"3{MARKUP} answered 503", f"1{MARKUP} answered 400"])
 
 
 def test_deleting_a_topic_counts_its_dead_letters(page, node, dialog):

@@ -1,6 +1,5 @@
 """Showing and copying a job's id, and the box that finds a job."""
 
-import pytest
 from playwright.sync_api import expect
 
 from browser import create, publish, reject
@@ -42,7 +41,7 @@ def test_every_view_of_a_job_shows_and_copies_its_id(page, node):
     views = {
         "messages": [row],
         "messages/0/2": [fact(page, "Job id"), timeline],
-        "dead-letters?reason=rejected&error=junk": [row],
+        "dead-letters?error_group=junk": [page.get_by_role("group", name="Dead letters")],
         "dead-letters/0/1": [fact(page, "Job id"), timeline],
     }
     for path, scopes in views.items():
@@ -89,12 +88,11 @@ def test_an_id_alone_finds_its_job_from_any_page(page, node):
     expect(fact(page, "Job id").locator("code")).to_have_text(ids[2])
 
 
-@pytest.mark.parametrize("text", ["5", "0:5"])
-def test_a_number_is_always_the_sequence(page, node, text):
+def test_a_position_has_the_sequence(page, node):
     create(node, "orders")
     publish(node, "orders", [{"payload": number} for number in range(1, 7)])
     page.goto(f"{node.console}#/topics/orders")
-    find(page, text)
+    find(page, "0:5")
     expect(page.get_by_role("heading", level=1)).to_have_text("Message 0:5")
     expect(block(page, "Payload")).to_have_text("5")
     expect(page.get_by_text("offset")).to_have_count(0)
@@ -106,30 +104,24 @@ def test_a_dead_letter_is_listed_by_the_position_of_its_job(page, node):
     run_next(node)
     reject(node, "orders", 1, "junk")
 
-    page.goto(f"{node.console}#/topics/orders/dead-letters?reason=rejected&error=junk")
+    page.goto(f"{node.console}#/topics/orders/dead-letters?error_group=junk")
     page.get_by_role("link", name="0:2").click()
     expect(fact(page, "Message")).to_have_text("0:2")
     expect(block(page, "Payload")).to_have_text('"job"')
 
 
-def test_a_position_that_names_no_job_is_explained(page, node):
+def test_other_text_searches_the_topic_of_the_page(page, node):
     create(node, "orders", partitions=2)
-    publish(node, "orders", [{"partition": 0, "key": "b&c", "payload": "job"}])
-    page.goto(node.console)
-    refuses(page, "0:1", "A position needs a topic")
+    publish(node, "orders", [{"partition": 0, "key": "b&c", "payload": {"at": "12:30", "order": 7}}])
+    run_next(node)
+    for text in ["b&c", "7", "12:30"]:
+        page.goto(f"{node.console}#/topics/orders")
+        find(page, text)
+        expect(page.locator("td.job a")).to_have_text(["0:1"])
 
-    page.goto(f"{node.console}#/topics/orders")
-    expect(page.get_by_role("dialog")).to_have_count(0)
-    refuses(page, "1", "several partitions")
-    refuses(page, "0:0", "Sequences count from 1")
-    for text in ["0:2", "1:1", "2:1", f"0:{'9' * 30}"]:
-        refuses(page, text, f"orders has no message {text}")
-
-    page.get_by_role("dialog").get_by_role("link", name="messages").click()
-    page.get_by_label("Key").fill("b&c")
-    page.keyboard.press("Enter")
-    expect(page.get_by_text("Searched 1 message")).to_be_visible()
-    expect(page.locator("tbody a")).to_have_text(["0:1"])
+    page.goto(f"{node.console}#/overview")
+    find(page, "b&c")
+    expect(page.get_by_text("To search another topic, open it first")).to_be_visible()
 
 
 def test_a_malformed_or_foreign_id_opens_no_job(page, node, tmp_path):
@@ -145,12 +137,13 @@ def test_a_malformed_or_foreign_id_opens_no_job(page, node, tmp_path):
 
     page.goto(f"{node.console}#/topics/orders")
     malformed, unknown = "This is not a job id", "from another cluster or a deleted topic"
-    for text in [job[:-1], "retry", "..", "../topics", MARKUP]:
-        refuses(page, text, malformed)
-    for text in [foreign, deleted]:
-        refuses(page, text, unknown)
+    for text in [job[:-1], "retry", "count", "../topics", MARKUP, foreign, deleted]:
+        find(page, text)
+        expect(page.get_by_role("searchbox", name="Find by id")).to_have_value(text)
+        expect(page.get_by_text("No job matches")).to_be_visible()
+    expect(page.get_by_text(unknown)).to_be_visible()
 
-    for text, message in {job[:-1]: malformed, deleted: unknown}.items():
+    for text, message in {job[:-1]: malformed, "count": malformed, deleted: unknown}.items():
         page.goto(f"{node.console}#/jobs/{text}")
         expect(page.get_by_role("alert")).to_contain_text(message)
 

@@ -24,6 +24,10 @@ def listed(page):
     return page.locator("tbody td.job a")
 
 
+def selection(page):
+    return page.get_by_role("group", name="Selected jobs")
+
+
 def test_each_state_has_a_counted_tab(page, node):
     create(node, "orders", lease_ms=600_000, retry_backoff_base_ms=HOUR_MS, retry_backoff_max_ms=HOUR_MS)
     ids = publish(node, "orders", [{"payload": f"job {number}"} for number in range(1, 8)] + [DELAYED] * 3)
@@ -47,10 +51,10 @@ def test_each_state_has_a_counted_tab(page, node):
     ]:
         tabs(page).filter(has_text=state).click()
         expect(listed(page)).to_have_text(jobs)
-        expect(page.locator("tbody")).to_contain_text(text)
+        expect(page.locator("tbody").last).to_contain_text(text)
         expect(page.locator("main img")).to_have_count(0)
 
-    page.locator("summary").click()
+    page.locator("td summary").click()
     expect(page.locator("td pre")).to_have_text(TRACE)
     assert findings(page) == []
 
@@ -77,7 +81,7 @@ def test_outcomes_are_told_apart(page, node):
 
     open_jobs(page, node, "done")
     expect(tabs(page)).to_contain_text(["Done 30", "Canceled 1", "Dropped 1"])
-    expect(listed(page)).to_have_text([f"0:{sequence}" for sequence in range(31, 1, -1)])
+    expect(listed(page)).to_have_text([f"0:{sequence}" for sequence in range(31, 6, -1)])
 
     for outcome, job in [("Canceled", "0:1"), ("Dropped", "0:32")]:
         tabs(page).filter(has_text=outcome).click()
@@ -93,8 +97,6 @@ def test_finished_jobs_are_found_below_a_long_backlog(page, node):
     open_jobs(page, node, "done")
     expect(listed(page)).to_have_text(["0:1"])
     tabs(page).filter(has_text="Canceled").click()
-    expect(page.get_by_text("No canceled jobs")).to_be_visible()
-    page.get_by_role("link", name="Search from the newest message").click()
     expect(listed(page)).to_have_text(["0:3000"])
 
 
@@ -112,7 +114,8 @@ def test_bulk_actions(page, node):
 
     open_jobs(page, node, "dead")
     page.get_by_label("Select all").check()
-    press(page, "Retry…", "Retry 2 jobs", "Close")
+    press(selection(page), "Retry…")
+    press(page, "Retry 2 jobs", "Close")
     expect(page.get_by_text("No dead jobs")).to_be_visible()
 
     open_jobs(page, node, "pending")
@@ -154,7 +157,8 @@ def test_actions_apply_to_the_chosen_group(page, node):
     expect(page).to_have_url(re.compile("group=audit"))
     expect(listed(page)).to_have_attribute("href", re.compile("group=audit"))
     page.get_by_label("Select all").check()
-    press(page, "Retry…", "Retry 1 job", "Close")
+    press(selection(page), "Retry…")
+    press(page, "Retry 1 job", "Close")
     expect(page.get_by_text("No dead jobs")).to_be_visible()
     # The broker counts unsettled dead letters only for the whole topic.
     expect(tabs(page).nth(5)).to_have_text("Dead ≤ 1")

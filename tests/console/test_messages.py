@@ -113,7 +113,7 @@ def test_filter_by_state_and_group(page, node):
     settle(node, "orders", consume(node, "orders", 2)[:1])
 
     page.goto(f"{node.console}#/topics/orders/messages")
-    expect(page.locator("tbody .badge")).to_have_text(["delayed", "pending", "running", "ended"])
+    expect(page.locator("tbody .badge")).to_have_text(["delayed", "pending", "running", "done"])
     expect(page.get_by_role("columnheader", name="Due")).to_be_visible()
     page.get_by_label("State").select_option("Pending")
     expect(page.locator("tbody a")).to_have_text(["0:3"])
@@ -123,15 +123,17 @@ def test_filter_by_state_and_group(page, node):
     expect(page.locator("tbody a")).to_have_text(["0:3", "0:2", "0:1"])
 
 
-def test_key_search_goes_in_steps(page, node):
+def test_a_search_reaches_the_oldest_message(page, node):
     create(node, "orders", partitions=2)
     publish(node, "orders", [{"key": "anna", "payload": "needle"}])
     publish(node, "orders", [{"key": f"anna{number}", "payload": 1} for number in range(20_000)])
 
     page.goto(f"{node.console}#/topics/orders/messages?key=anna")
-    expect(page.get_by_text("Searched 20,000 messages")).to_be_visible()
-    expect(page.get_by_text("No match so far")).to_be_visible()
-    page.get_by_role("link", name="Older").click()
+    expect(page.locator("td.grow")).to_have_text(['"needle"'])
+    page.get_by_label("Key").fill("")
+    page.get_by_label("Text in the payload").fill("NEEDLE")
+    page.keyboard.press("Enter")
+    expect(page.get_by_text("Searched 20,001 messages")).to_be_visible()
     expect(page.locator("td.grow")).to_have_text(['"needle"'])
 
 
@@ -140,10 +142,10 @@ def test_a_list_of_large_messages_is_complete_and_fetches_only_previews(page, no
     for _ in range(12):
         node.http("POST", "/v1/topics/videos/produce", b"x" * 1_000_000)
     responses = []
-    page.on("requestfinished", lambda request: "/peek" in request.url and responses.append(request))
+    page.on("requestfinished", lambda request: "/jobs?" in request.url and responses.append(request))
     page.goto(f"{node.console}#/topics/videos/messages")
     expect(page.locator("tbody tr")).to_have_count(12)
-    assert 0 < sum(request.sizes()["responseBodySize"] for request in responses) < 10_000
+    assert 0 < sum(request.sizes()["responseBodySize"] for request in responses) < 20_000
     page.get_by_role("link", name="0:12").click()
     expect(page.get_by_text("the first 262,144 of 1,000,000 bytes")).to_be_visible()
 
@@ -205,7 +207,7 @@ def test_markup_from_users_and_links_is_shown_as_text(page, node):
         page.goto(f"{node.console}#/topics/orders/{path}")
         shows(times)
     page.get_by_role("link", name=MARKUP).click()
-    shows(2)
+    shows(4)
     page.goto(f"{node.console}#/topics")
     page.get_by_label("Search topics").fill(MARKUP)
     shows(1)

@@ -2,7 +2,7 @@
 
 from playwright.sync_api import expect
 
-from browser import MARKUP, create, publish, reject
+from browser import MARKUP, consume, create, publish, reject, settle
 from test_steps import rows, start_parent
 from test_topics import fact
 
@@ -31,6 +31,16 @@ def test_lists_turn_back(page, node):
         for link, index in [(forward, 1), (forward, 2), (back, 1), (back, 0)]:
             page.get_by_role("link", name=link).click()
             expect(first).to_have_text(f"0:{starts[index]}")
+
+
+def test_a_canceled_job_is_found_behind_many_done_ones(page, node):
+    create(node, "orders")
+    job, *_ = publish(node, "orders", [{"payload": 1}] * 1001)
+    node.http("POST", f"/v1/jobs/{job}/cancel")
+    for _ in range(10):
+        settle(node, "orders", consume(node, "orders", 100))
+    page.goto(f"{node.console}#/topics/orders/jobs?state=canceled")
+    expect(page.locator("td.job code")).to_have_text([job])
 
 
 def test_children_show_their_arguments_errors_and_parent(page, node):

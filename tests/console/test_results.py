@@ -123,11 +123,11 @@ def test_dead_letters_are_grouped_by_the_first_line(page, node):
         reject(node, "orders", 1, error)
 
     page.goto(f"{node.console}#/topics/orders/dead-letters")
-    causes = page.locator("tbody a")
-    expect(causes).to_have_text(["KeyError: 'user_id'", "order # not found", re.compile("^after # s: x{100,200}…$")])
+    causes = page.locator("td > .error-line a")
+    expect(causes).to_have_text(["KeyError: 'user_id'", "order # not found", re.compile("^after 12345 s: x{100,256}$")])
     for index, count in [(2, 1), (1, 2), (0, 3)]:
         page.goto(f"{node.console}#/topics/orders/dead-letters")
-        page.get_by_role("group", name="Causes").get_by_role("link").nth(index).click()
+        causes.nth(index).click()
         expect(page.get_by_role("group", name="Dead letters").get_by_role("link")).to_have_count(count)
         expect(page.get_by_role("main")).not_to_contain_text("Traceback")
 

@@ -158,6 +158,12 @@ def test_p12_the_pages_leave_out_a_shard_without_a_leader_and_say_so(page, nodes
         expect(notice).to_be_visible()
         expect(page.locator(".banner")).to_be_empty()
 
+    search = page.context.new_page()
+    search.goto(f"{nodes[0].console}#/jobs?search=0")
+    expect(search.get_by_role("alert")).to_contain_text("Not everything was searched")
+    expect(search.get_by_text("No job matches")).to_have_count(0)
+    search.close()
+
     for node in nodes[3:]:
         node.start()
     expect(figure(page, "Backlog")).to_have_text("21")

@@ -80,7 +80,7 @@ def test_one_list_has_the_jobs_of_all_tasks(page, node):
     assert states(node, [mail["running"], report["dead"], report["delayed"]]) == ["canceled", "dead", "canceled"]
 
     tabs(page).filter(has_text="Done").click()
-    expect(page.locator(".chips li")).to_have_text(["mail 1", "report 1"])
+    expect(ids).to_have_text([mail["done"], report["done"]])
     page.get_by_label("Task", exact=True).fill("report")
     page.keyboard.press("Enter")
     expect(ids).to_have_text([report["done"]])
@@ -106,7 +106,7 @@ def test_all_dead_jobs_of_a_task_are_retried_once(page, node):
 
     page.goto(f"{node.console}#/jobs?task=report&state=dead")
     page.route("**/v1/jobs/retry", die_again, times=1)
-    press(page, "Retry 600 dead jobs…", "Retry 600 dead jobs")
+    press(page, "Retry all…", "Retry 600 jobs")
     expect(page.get_by_role("dialog")).to_contain_text("600 jobs retried.")
     assert (counts(node, "report")["pending"], counts(node, "report")["dead"]) == (500, 100)
     assert states(node, [other["dead"]]) == ["dead"]
@@ -202,7 +202,7 @@ def test_four_incidents_are_named_within_a_minute_and_lead_to_their_remedies(pag
 
     with shop_worker(node):
         page.get_by_role("button", name="retrying job").click()
-        page.get_by_role("dialog").get_by_role("button", name="retrying job").click()
+        page.get_by_role("dialog").get_by_role("button", name="Run ").click()
         expect(page.get_by_role("dialog")).to_contain_text("made pending")
         press(page, "Close", "Resume the task")
         expect(tabs(page).filter(has_text="Done")).to_have_text("Done 60")

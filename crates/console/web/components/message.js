@@ -1,10 +1,10 @@
 // One message: its payload as JSON, text or hex, and its key and headers.
 
 import { amqpProperties, PROPERTIES_HEADER } from "../lib/amqp-properties.js";
+import { parse } from "../lib/api.js";
 import { decode, fromBase64, hex, hexDump, indentJson } from "../lib/bytes.js";
 import { h, update } from "../lib/dom.js";
 import { count, dateTime, readable, size } from "../lib/format.js";
-import { nameText } from "../lib/names.js";
 import { JOB_ID, jobUrl } from "../lib/urls.js";
 import { nameLabel } from "./names.js";
 import { LINES_MAX, shownPart, storedView } from "./values.js";
@@ -21,6 +21,9 @@ export const SHOWN_BYTES = 256 * 1024;
 const EXCHANGE_HEADER = "mortarmq-exchange";
 /** Holds the id of the job that has started a child. */
 const PARENT_HEADER = "mortarmq-parent";
+/** Holds a job's tags, as a JSON list. */
+const TAGS_HEADER = "mortarmq-tags";
+const TAGS = { max: 10, bytes: 128 };
 
 /** A key or header. Bytes that are not UTF-8 are shown in hex. @type {(text: string, encoding?: string | null) => Child} */
 export const textOrHex = (text, encoding) =>
@@ -36,16 +39,6 @@ export function preview({ payload, payload_bytes }) {
 
 /** The AMQP property `type`, which usually names the task or event. @type {(message: MessagePreview) => string | undefined} */
 export const typeOf = (message) => amqpProperties(message)?.properties.get("type");
-
-/** A message's headers and AMQP properties as lines of `name: value`. @type {(message: MessagePreview) => string[]} */
-export function headerLines(message) {
-  const amqp = amqpProperties(message);
-  const headers = shownHeaders(message, amqp).map(({ name, value }) => [
-    name,
-    name === EXCHANGE_HEADER ? nameText(value) : value,
-  ]);
-  return [...headers, ...(amqp?.properties ?? [])].map((pair) => pair.join(": "));
-}
 
 /**
  * The headers without those that repeat a property, and with the AMQP headers that the broker keeps no text copy of.
@@ -68,15 +61,25 @@ function headerValue({ name, value, value_encoding }) {
   return textOrHex(value, value_encoding);
 }
 
-/** `title` is that of the payload. @type {(message: MessagePreview, title?: string) => Child} */
-export function messageCards(message, title = "Payload") {
+/** A header that the broker would not search has none. @type {(headers: Header[]) => string[]} */
+function tagsIn(headers) {
+  const tags = parse(headers.find(({ name }) => name === TAGS_HEADER)?.value ?? "");
+  /** @type {(tag: unknown) => boolean} */
+  const isTag = (tag) => typeof tag === "string" && tag !== "" && new TextEncoder().encode(tag).length <= TAGS.bytes;
+  return Array.isArray(tags) && tags.length <= TAGS.max && tags.every(isTag) ? tags.map(String) : [];
+}
+
+/** `title` is that of the payload. @type {(message: MessagePreview, tagUrl: (tag: string) => string, title?: string) => Child} */
+export function messageCards(message, tagUrl, title = "Payload") {
   const { key, key_encoding } = message;
   const amqp = amqpProperties(message);
-  const headers = shownHeaders(message, amqp);
+  const tags = tagsIn(message.headers ?? []).map((tag) => h("li", {}, h("a", { href: tagUrl(tag) }, userText(tag))));
+  const headers = shownHeaders(message, amqp).filter(({ name }) => name !== TAGS_HEADER || tags.length === 0);
   const parent = headers.find(({ name }) => name === PARENT_HEADER)?.value ?? "";
 
   const details = wideFacts(
     new RegExp(`^${JOB_ID}$`).test(parent) && ["Parent job", h("a", { href: jobUrl(parent) }, h("code", {}, parent))],
+    tags.length > 0 && ["Tags", h("ul", { class: "chips" }, tags)],
     ["Key", key == null ? muted("none") : textOrHex(key, key_encoding)],
     message.priority != null && ["Priority", String(message.priority)],
     ["Size", size(message.payload_bytes)],

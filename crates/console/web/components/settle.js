@@ -1,49 +1,40 @@
 // The dialog that redrives or purges dead letters: a dry run, a confirmation, progress, and the result.
 
-import { deadLetterGroupPath, request, topicId, topicPath } from "../lib/api.js";
-import { readAgain } from "../lib/dead-letter-scan.js";
+import { filterFacts, isFiltered } from "../jobs/filter.js";
+import { deadLetterGroupPath, direct, request, topicId, topicPath } from "../lib/api.js";
 import { h, update } from "../lib/dom.js";
 import { count, firstLine, plural, words } from "../lib/format.js";
-import { refresh } from "../lib/live.js";
+import { refresh, sleep } from "../lib/live.js";
 import { nameText } from "../lib/names.js";
 import { needsOwner } from "../lib/session.js";
+import { errorText } from "./error-groups.js";
 import { closeButton, failure, form, openDialog } from "./form.js";
-import { badge, button, field, foldedText, muted, table, userText } from "./widgets.js";
+import { searchAgain } from "./live-search.js";
+import { badge, button, field } from "./widgets.js";
 
+/** @import { Filter } from "../jobs/filter.js" */
+/** @import { DeadLetterPreview } from "../lib/api.js" */
 /** @import { Child } from "../lib/dom.js" */
-/** @import { Reader } from "../lib/live.js" */
 /** @import { DeadLetterCounts, DeadLetterProgress, GroupView } from "#api" */
 
 /** @typedef {Required<DeadLetterCounts>} Counts */
 
 /** @typedef {"redrive" | "purge"} Action */
-/** @typedef {{ partition: number, sequence: number }} Place */
-/** @typedef {{ partition: number, sequences?: number[], limit?: number }} Filter */
+/** @typedef {{ partition: number, sequences?: number[], limit?: number }} Part */
 
 /**
  * @typedef {object} Selection
  * @property {string} topic
  * @property {string} id The id that the topic had before the page read its dead letters.
- * @property {Place[]} [places] All dead letters, if absent.
- * @property {{ reason: string, error: string }} [cause] What the places have in common.
- * @property {string[]} [errors] The exact error of each place.
- * @property {string} [caveat] How the selection differs from what the page suggests.
+ * @property {DeadLetterPreview} [letter] The only dead letter, in place of a filter.
+ * @property {Filter} [filter]
  */
 
 /** @typedef {Selection & { action: Action, signal: AbortSignal }} Operation */
 
-/** The most sequences that one request may name. */
-const SEQUENCES_MAX = 1024;
 const PROGRESS_MS = 400;
-const ERRORS_MAX = 5;
 
 export const RECREATED = "This topic was deleted and created again since the page read it. Reload the page.";
-
-/** @type {Pick<Reader, "get">} */
-const direct = { get: (path, query) => request("GET", path, { query }) };
-
-/** @type {(ms: number) => Promise<void>} */
-const sleep = (ms) => new Promise((resolve) => setTimeout(resolve, ms));
 
 const WORDS = {
   redrive: {
@@ -72,52 +63,24 @@ const REFUSALS = {
   full: "without room in their group",
 };
 
-/** @type {(cause: { error: string }) => Child} */
-export function errorText({ error }) {
-  const line = firstLine(error);
-  return line ? userText(line) : muted("no error text");
-}
-
-/** @type {(cause: { reason: string, error: string }) => Child} */
-export const causeLine = (cause) => h("p", {}, badge(words(cause.reason), "bad"), " ", errorText(cause));
-
-/** The commonest texts of a cause that merges several. @type {(errors: string[]) => Child} */
-function exactErrors(errors) {
-  const texts = [...Map.groupBy(errors, String)].sort(([, one], [, other]) => other.length - one.length);
-  if (texts.length < 2) return undefined;
-
-  const list = table(
-    "Exact errors",
-    [
-      { title: "Count", class: "number tight", cell: ([, all]) => count(all.length) },
-      { title: "Exact error", class: "text rest", cell: ([text]) => foldedText(text) },
-    ],
-    texts.slice(0, ERRORS_MAX),
-    ([text]) => text,
+/** The buttons that redrive and purge. @type {(selection: Selection, suffix?: string) => Child} */
+export const settleButtons = (selection, suffix = "") =>
+  /** @type {Action[]} */ (["redrive", "purge"]).map((action) =>
+    button(`${WORDS[action].verb}${suffix}…`, () => settleDialog(action, selection), {
+      class: action === "purge" && "danger",
+      ...needsOwner(selection.topic),
+    }),
   );
-  return [
-    list,
-    texts.length > ERRORS_MAX && muted(`These are ${ERRORS_MAX} of ${count(texts.length)} different errors.`),
-  ];
-}
-
-/** The buttons that redrive and purge. @type {(selection: Selection) => Child} */
-export const settleButtons = (selection) => [settleButton("redrive", selection), settleButton("purge", selection)];
-
-/** @type {(action: Action, selection: Selection) => HTMLElement} */
-export function settleButton(action, selection) {
-  const label = `${WORDS[action].verb}${selection.places ? "…" : " all…"}`;
-  const attributes = { class: action === "purge" && "danger", ...needsOwner(selection.topic) };
-  return button(label, () => settleDialog(action, selection), attributes);
-}
 
 /** @type {(action: Action, selection: Selection) => Promise<void>} */
 async function settleDialog(action, selection) {
-  const { topic, places, cause, errors = [], caveat } = selection;
+  const { topic, letter, filter = {} } = selection;
   const { verb, past, counter, effect } = WORDS[action];
   const content = h("div", { class: "stack" }, h("p", { class: "loading" }, "Dry run…"));
   const stop = new AbortController();
-  const scope = [cause && causeLine(cause), exactErrors(errors), caveat && h("p", { class: "notice warn" }, caveat)];
+  const scope = letter
+    ? h("p", {}, badge(words(letter.reason), "bad"), " ", errorText(firstLine(letter.error)))
+    : filterFacts(filter);
   const dialog = openDialog(`${verb} dead letters of ${nameText(topic)}`, scope, content);
   /** @type {(...children: Child[]) => void} */
   const finish = (...children) => {
@@ -150,7 +113,7 @@ async function settleDialog(action, selection) {
     finish(forecast);
     return;
   }
-  const { filters, matched } = plan;
+  const { parts, matched } = plan;
   const rate = h("input", { type: "number", min: 1, max: 1_000_000 });
   const meter = h("div", { class: "stack" });
   const confirm = h(
@@ -161,7 +124,7 @@ async function settleDialog(action, selection) {
   );
   const fields = [
     forecast,
-    h("p", { class: "muted" }, effect, !places && " Dead letters that arrive after the dry run stay."),
+    h("p", { class: "muted" }, effect, !letter && " Dead letters that arrive after the dry run stay."),
     action === "redrive" && total > 1 && field("Messages per second", rate, "Leave it empty for no limit."),
     meter,
   ];
@@ -178,7 +141,7 @@ async function settleDialog(action, selection) {
       await checkTopic(selection);
       const before = await settled();
       try {
-        const counts = await run(operation, filters, rate.valueAsNumber || undefined, (done, waitingFor) => {
+        const counts = await run(operation, parts, rate.valueAsNumber || undefined, (done, waitingFor) => {
           update(meter, progress(done, matched, waitingFor));
         });
         finish(h("p", { class: "notice good" }, `${plural(counts.done, "dead letter")} ${past}.`), refusals(counts));
@@ -193,21 +156,11 @@ async function settleDialog(action, selection) {
     } catch (error) {
       finish(failure(error), h("p", {}, `What was already ${past} stays so. Start again to continue with the rest.`));
     }
-    readAgain();
+    searchAgain();
     return undefined;
   };
   content.replaceChildren(form(fields, [close, confirm], submit));
   close.focus();
-}
-
-/** Names each dead letter, so that the operation touches exactly those that the page showed. @type {(places: Place[]) => Filter[]} */
-function filtersFor(places) {
-  return [...Map.groupBy(places, (place) => place.partition)].flatMap(([partition, all]) =>
-    Array.from({ length: Math.ceil(all.length / SEQUENCES_MAX) }, (_, index) => ({
-      partition,
-      sequences: all.slice(index * SEQUENCES_MAX, (index + 1) * SEQUENCES_MAX).map((place) => place.sequence),
-    })),
-  );
 }
 
 /** @type {(topic: string) => Promise<GroupView>} */
@@ -219,9 +172,11 @@ export async function checkTopic({ topic, id }) {
 }
 
 /** Makes one request, and adds its counts to `sum`. @type {(operation: Operation, options: object, sum: Counts) => Promise<Counts>} */
-async function send({ topic, action, signal }, options, sum) {
+async function send({ topic, action, signal, filter = {} }, options, sum) {
+  const { tag: tags, ...rest } = filter;
+  const body = { action, ...options, filter: isFiltered(filter) ? { ...rest, tags } : undefined };
   /** @type {Counts} */
-  const counts = await request("POST", topicPath(topic, "dlq"), { body: { action, ...options }, signal });
+  const counts = await request("POST", topicPath(topic, "dlq"), { body, signal });
   sum.matched += counts.matched;
   sum.done += counts.done;
   for (const [reason, value] of Object.entries(counts.refused))
@@ -230,39 +185,39 @@ async function send({ topic, action, signal }, options, sum) {
 }
 
 /**
- * Counts the selection, and returns filters that are limited to those counts. Each partition has its own limit, or new
+ * Counts the selection, and returns parts that are limited to those counts. Each partition has its own limit, or new
  * dead letters of one would take the place of old ones of the next.
- * @type {(operation: Operation) => Promise<Counts & { filters: Filter[] }>}
+ * @type {(operation: Operation) => Promise<Counts & { parts: Part[] }>}
  */
 async function dryRun(operation) {
   await checkTopic(operation);
-  const { topic, places } = operation;
-  const filters = places
-    ? filtersFor(places)
+  const { topic, letter } = operation;
+  const parts = letter
+    ? [{ partition: letter.message.partition, sequences: [letter.message.sequence] }]
     : (await deadLetterGroup(topic)).partitions
         .filter(({ depth }) => depth > 0)
         .map(({ partition }) => ({ partition }));
-  /** @type {Counts & { filters: Filter[] }} */
-  const plan = { matched: 0, done: 0, refused: {}, filters: [] };
-  for (const filter of filters) {
-    const { matched } = await send(operation, { ...filter, dry_run: true }, plan);
-    if (matched > 0) plan.filters.push({ ...filter, limit: matched });
+  /** @type {Counts & { parts: Part[] }} */
+  const plan = { matched: 0, done: 0, refused: {}, parts: [] };
+  for (const part of parts) {
+    const { matched } = await send(operation, { ...part, dry_run: true }, plan);
+    if (matched > 0) plan.parts.push({ ...part, limit: matched });
   }
   return plan;
 }
 
 /**
- * Makes one request per filter, and sums their counts.
+ * Makes one request per part, and sums their counts.
  * @param {Operation} operation
- * @param {Filter[]} filters
+ * @param {Part[]} parts
  * @param {number | undefined} rate
  * @param {(done: number, waitingFor?: string | null) => void} onProgress
  * @returns {Promise<Counts>}
  */
-async function run(operation, filters, rate, onProgress) {
+async function run(operation, parts, rate, onProgress) {
   /** @type {Counts} */
   const sum = { matched: 0, done: 0, refused: {} };
-  for (const filter of filters) {
+  for (const part of parts) {
     onProgress(sum.done);
     // The node paces each request by itself, and takes its first dead letter at once.
     if (rate && sum.done > 0) await sleep(1000 / rate);
@@ -272,7 +227,7 @@ async function run(operation, filters, rate, onProgress) {
       onProgress(sum.done + run.done, run.waiting_for);
     });
     try {
-      await send(operation, { ...filter, rate }, sum);
+      await send(operation, { ...part, rate }, sum);
     } finally {
       finished.abort();
     }

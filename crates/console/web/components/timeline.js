@@ -1,7 +1,7 @@
 // The history of one message: every delivery with its cause, and how each ended (P7).
 
 import { stateBadge } from "../jobs/states.js";
-import { topicPath } from "../lib/api.js";
+import { topicPath, unlessMissing } from "../lib/api.js";
 import { h } from "../lib/dom.js";
 import { capitalized, count, dateTime, plural, preciseClock, words } from "../lib/format.js";
 import { live } from "../lib/live.js";
@@ -11,7 +11,8 @@ import { messageLink, waitReasons } from "./waiting.js";
 import { card, copyableId, foldedText, muted, userText } from "./widgets.js";
 
 /** @import { Child } from "../lib/dom.js" */
-/** @import { TraceEvent, TraceView } from "#api" */
+/** @import { Reader } from "../lib/live.js" */
+/** @import { JobView, TraceEvent, TraceView } from "#api" */
 /** @import { Tone } from "./widgets.js" */
 
 /** Why a message is delivered again. @type {Record<string, string>} */
@@ -54,14 +55,24 @@ const DEAD_LETTER = /^(sequence \d+ of )(\S+)(: |$)/;
  * @param {Subject} subject
  * @returns {HTMLElement}
  */
-export function timeline(signal, subject) {
-  const { topic, partition, sequence } = subject;
-  return live(
-    signal,
-    (reader) => reader.get(topicPath(topic, "trace"), { partition, sequence }),
-    view.bind(null, subject),
-    { isCostly: true },
-  );
+export const timeline = (signal, subject) =>
+  live(signal, (reader) => load(reader, subject), view.bind(null, subject), { isCostly: true });
+
+/** A purge is in the history of the dead letter, so only the job's status tells of it. @type {(reader: Reader, subject: Subject) => Promise<TraceView>} */
+async function load(reader, { topic, partition, sequence }) {
+  /** @type {TraceView} */
+  const trace = await reader.get(topicPath(topic, "trace"), { partition, sequence });
+  const status = topicPath(topic, "jobs", String(partition), String(sequence - 1));
+
+  for (const row of trace.standing.filter(({ state_name }) => state_name === "dead")) {
+    /** @type {JobView | undefined} */
+    const job = await unlessMissing(reader.get(status, { group: row.path.split("/")[1] }));
+    const death = trace.events.findLast(({ path }) => path === row.path);
+    Object.assign(row, { purged: job?.purged });
+    if (job?.purged && death)
+      trace.events.push({ ...death, stage: "purged", time_ms: 0, detail: "", counterpart: null });
+  }
+  return trace;
 }
 
 /** @type {(subject: Subject, trace: TraceView) => Child} */

@@ -6,6 +6,7 @@ import { count, dateTime, duration, firstLine, readable } from "../lib/format.js
 import { previousPage, turnTo } from "../lib/trail.js";
 import { withQuery } from "../lib/urls.js";
 
+/** @import { Query } from "../lib/api.js" */
 /** @import { Attributes, Child, Children } from "../lib/dom.js" */
 /** @typedef {"good" | "warn" | "bad" | "info" | "plain"} Tone */
 
@@ -142,7 +143,7 @@ export function pager({ page, size, total }, url) {
 
 /**
  * The links of a list that the API pages by token. They keep the parameters in `kept`.
- * @type {(token: string | undefined, next: string, kept?: Record<string, string | undefined>) => Child}
+ * @type {(token: string | undefined, next: string, kept?: Query) => Child}
  */
 export const tokenPager = (token, next, kept = {}) =>
   (token ?? next) &&

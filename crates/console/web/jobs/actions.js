@@ -1,4 +1,4 @@
-// The buttons that run, retry, reschedule, cancel or copy one job.
+// The buttons that run, retry, reschedule, cancel, purge or copy one job.
 
 import { actionButton, changeDialog, dangerDialog, durationField } from "../components/form.js";
 import { checkTopic } from "../components/settle.js";
@@ -19,7 +19,7 @@ import { publisher } from "./publish.js";
 const COPY_EFFECT =
   "The copy has the same payload, key and headers, but a new position, and no delay or TTL of its own. Every group and child of the topic receives it.";
 
-/** @type {(job: Target, ...rest: string[]) => string} */
+/** @type {(job: Pick<Target, "topic" | "partition" | "sequence">, ...rest: string[]) => string} */
 export const jobPath = ({ topic, partition, sequence }, ...rest) =>
   topicPath(topic, "jobs", String(partition), String(sequence - 1), ...rest);
 
@@ -44,6 +44,18 @@ export function retryButton(job) {
 
   const retry = () => request("POST", jobIdPath(jobId, "retry"), { body: { group: job.group } });
   return actionButton("Retry", retry, { class: "primary", ...changeGrant(job) });
+}
+
+/** @type {(job: Target) => HTMLElement} */
+export function purgeButton(job) {
+  const open = () => {
+    const effect = h("p", {}, "It counts as dropped, and can no longer be retried. This cannot be undone.");
+    dangerDialog(`Purge ${name(job)}`, effect, "Purge the job", async () => {
+      await change(job, "purge");
+      return undefined;
+    });
+  };
+  return button("Purge…", open, { class: "danger", ...changeGrant(job) });
 }
 
 /** @type {(job: Target) => HTMLElement} */

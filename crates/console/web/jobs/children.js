@@ -5,15 +5,16 @@ import { card, muted, table } from "../components/widgets.js";
 import { ApiError, topicPath } from "../lib/api.js";
 import { h } from "../lib/dom.js";
 import { count, plural } from "../lib/format.js";
-import { inParallel, PREVIEW_BYTES } from "../lib/message-scan.js";
+import { inParallel } from "../lib/live.js";
 import { nameText } from "../lib/names.js";
+import { PREVIEW_BYTES } from "../lib/search.js";
 import { may } from "../lib/session.js";
 import { taskUrl } from "../lib/urls.js";
 import { bulkButton, RETRY, RUN } from "./bulk.js";
 import { jobColumns } from "./columns.js";
 import { rowOf } from "./listing.js";
 import { startWorkerButton } from "./start-worker.js";
-import { FINAL, hasEnded } from "./states.js";
+import { FINAL, hasEnded, stateOf } from "./states.js";
 
 /** @import { MessagePreview } from "../lib/api.js" */
 /** @import { JobRow } from "./listing.js" */
@@ -75,9 +76,9 @@ export function childrenLoader() {
 }
 
 /** @type {(job: Job) => number} */
-function rank({ state_name }) {
+function rank(job) {
   const order = Object.keys(COLORS);
-  return order.includes(state_name) ? order.indexOf(state_name) : order.length;
+  return order.includes(stateOf(job)) ? order.indexOf(stateOf(job)) : order.length;
 }
 
 /** A status has no arguments. Those of the `shown` rows are not read again. @type {(reader: Reader, jobs: Job[], shown: JobRow[]) => Promise<JobRow[]>} */
@@ -112,7 +113,7 @@ export const hasUnfinished = ({ jobs, total }) => total > READ_MAX || !jobs.ever
 export function childrenCard({ jobs, rows, total, unread }) {
   if (total === 0) return undefined;
 
-  const parts = [...Map.groupBy(jobs, (job) => job.state_name)].reverse().map(([state, { length }]) => ({
+  const parts = [...Map.groupBy(jobs, stateOf)].reverse().map(([state, { length }]) => ({
     name: Object.entries(COLORS).find(([name]) => name === state)?.[1] ?? "dropped",
     value: length,
     state,
@@ -147,7 +148,7 @@ function obstacles(jobs) {
   /** @type {(matches: (job: Job) => boolean | undefined) => [string, Job[]][]} */
   const byTask = (matches) => [...Map.groupBy(jobs.filter(matches), ({ topic }) => topic)];
 
-  const dead = jobs.filter((job) => job.state_name === "dead");
+  const dead = jobs.filter((job) => stateOf(job) === "dead");
   const retrying = jobs.filter((job) => job.state_name === "retrying");
   const items = [
     dead.length > 0 &&

@@ -51,7 +51,11 @@ const WORKER = { title: "Worker", class: "text", cell: (row) => worker(row) || m
 /** @type {Column<JobRow>} */
 const RESULT = { title: "Result", class: "text", cell: result };
 /** @type {Column<JobRow>} */
-const CAUSE = { title: "Cause", class: "tight", cell: ({ status }) => words(status?.cause ?? "–") };
+const CAUSE = {
+  title: "Cause",
+  class: "tight",
+  cell: ({ status }) => (status?.purged ? "purged" : words(status?.cause ?? "–")),
+};
 /** @type {Column<JobRow>} */
 const DETAIL = {
   title: "Worker or last error",

@@ -1,53 +1,67 @@
-// A list of jobs, with the actions on those that are selected.
+// A list of jobs, with the actions on those that are selected and on all matches.
 
-import { empty, muted, table, tokenPager } from "../components/widgets.js";
-import { h, update } from "../lib/dom.js";
-import { capitalized, count } from "../lib/format.js";
-import { live } from "../lib/live.js";
+import { errorGroups } from "../components/error-groups.js";
+import { liveSearch, nothingFound } from "../components/live-search.js";
+import { card, muted, table, tokenPager } from "../components/widgets.js";
+import { unlessMissing } from "../lib/api.js";
+import { h } from "../lib/dom.js";
+import { capitalized, count, plural } from "../lib/format.js";
+import { inParallel } from "../lib/live.js";
+import { totals } from "../lib/search.js";
 import { may } from "../lib/session.js";
-import { topicUrl, withQuery } from "../lib/urls.js";
+import { withQuery } from "../lib/urls.js";
+import { jobPath } from "./actions.js";
+import { allButton } from "./bulk-all.js";
 import { bulkActions, bulkButton } from "./bulk.js";
 import { jobColumns } from "./columns.js";
-import { JobListing, rowName } from "./listing.js";
-import { FINAL } from "./states.js";
+import { isFiltered } from "./filter.js";
+import { mayBeId } from "./find.js";
+import { jobCount, jobSearch, rowName, rowOf, sourceOf } from "./listing.js";
 
 /** @import { Column } from "../components/widgets.js" */
+/** @import { Query } from "../lib/api.js" */
 /** @import { Child } from "../lib/dom.js" */
 /** @import { Reader } from "../lib/live.js" */
+/** @import { Search } from "../lib/search.js" */
 /** @import { JobRow, List, Listed } from "./listing.js" */
+/** @import { Job } from "./status.js" */
 
-/** A token that starts above every sequence. */
-const NEWEST = "9".repeat(15);
-
-/** @type {(signal: AbortSignal, list: List, query: URLSearchParams) => HTMLElement} */
+/** @type {(signal: AbortSignal, list: List, query: URLSearchParams) => Child} */
 export function jobList(signal, list, query) {
-  const { topic, state } = list;
-  if (FINAL.has(state) && !may("read", topic))
-    return empty("Not available", `Listing ${state} jobs needs the read grant.`);
-
+  const { topic, group, state, filter, isTask } = list;
   const token = query.get("page_token") ?? undefined;
-  const kept = Object.fromEntries([...query].filter(([name]) => name !== "page_token"));
-  const listing = new JobListing(list, token);
+  const kept = { ...(group ? { group } : { task: topic }), state, ...filter };
+  const [path, conditions] = sourceOf(list);
   /** @type {Set<string>} */
   const selected = new Set();
-  /** @type {Listed} */
-  let shown = { rows: [], next: "" };
+  /** Only a status has a job's result, which never changes. @type {Map<string, Job | undefined>} */
+  let results = new Map();
 
-  /** Rows must not move while the user is selecting them, even for a refresh that began before. @type {(reader: Reader) => Promise<void>} */
-  const load = async (reader) => {
-    const found = selected.size === 0 && (await listing.read(reader));
-    if (found && selected.size === 0) shown = found;
+  /** @type {(search: Search<Listed>) => JobRow[]} */
+  const rowsOf = ({ pages }) =>
+    pages
+      .flatMap(({ jobs }) => jobs)
+      .map(({ message, ...job }) => ({ ...rowOf(results.get(job.id ?? "") ?? job, isTask), message }));
+
+  /** @type {(search: Search<Listed>, reader: Reader) => Promise<void>} */
+  const addResults = async (search, reader) => {
+    const rows = rowsOf(search).filter(({ topic }) => state === "done" && may("read", topic));
+    const found = new Map(rows.map(({ id }) => [id, results.get(id)]));
+    await inParallel(rows, async (row) => {
+      const read = () => unlessMissing(reader.get(jobPath(row), { group: group ?? "default" }, "result"));
+      found.set(row.id, found.get(row.id) ?? /** @type {Job | undefined} */ (await read()));
+    });
+    results = found;
   };
 
-  /** @type {(rows: JobRow[], isSelected: boolean) => void} */
-  const choose = (rows, isSelected) => {
-    for (const { id } of rows) selected[isSelected ? "add" : "delete"](id);
-    update(element, view());
-  };
-
-  /** @type {() => Child} */
-  const view = () => {
-    const { rows, next, skipsBacklog } = shown;
+  /** @type {(search: Search<Listed>, redraw: () => void) => Child} */
+  const view = (search, redraw) => {
+    /** @type {(rows: JobRow[], isSelected: boolean) => void} */
+    const choose = (rows, isSelected) => {
+      for (const { id } of rows) selected[isSelected ? "add" : "delete"](id);
+      redraw();
+    };
+    const rows = rowsOf(search);
     const columns = jobColumns(state, rows);
     if (bulkActions(state).length > 0) columns.unshift(checkboxes(rows, selected, choose));
 
@@ -58,13 +72,32 @@ export function jobList(signal, list, query) {
             toolbar(list, chosen, choose.bind(null, chosen, false)),
             table(state ? `${capitalized(state)} jobs` : "Jobs", columns, rows, ({ id }) => id),
           ]
-        : nothing(state ?? "unfinished or dead", token, next),
-      tokenPager(token, next, kept),
-      skipsBacklog && backlogNote(withQuery({ ...kept, page_token: NEWEST })),
+        : nothing(list, search, token),
+      tokenPager(token, (search.isFinished && search.next) || "", kept),
     ];
   };
-  const element = live(signal, load, view, { isCostly: true });
-  return element;
+  const start = () => jobSearch(path, { ...conditions, page_token: token });
+  const jobs = liveSearch(signal, start, view, { isHeld: () => selected.size > 0, complete: addResults });
+  return [
+    state === "dead" && token === undefined && may("read", topic) && deadErrors(signal, list, kept),
+    h("div", { class: "card" }, jobs),
+  ];
+}
+
+/** The errors of all dead jobs that the list matches. @type {(signal: AbortSignal, list: List, kept: Query) => HTMLElement} */
+function deadErrors(signal, list, kept) {
+  const groups = errorGroups({
+    url: (error_group) => withQuery({ ...kept, error_group }),
+    actions: (error_group) =>
+      bulkActions("dead").map((action) =>
+        allButton(action, { ...list, filter: { ...list.filter, error_group } }, `${action.verb}…`),
+      ),
+  });
+  return liveSearch(signal, jobCount.bind(null, list, "dead"), (search) => {
+    const found = totals(search);
+    const title = `Errors of ${search.isComplete ? "" : "≥ "}${plural(found.count, "dead job")}`;
+    return found.count > 0 && card(title, groups(found, search.isComplete));
+  });
 }
 
 /** @type {(rows: JobRow[], selected: Set<string>, choose: (rows: JobRow[], isSelected: boolean) => void) => Column<JobRow>} */
@@ -87,27 +120,31 @@ function checkboxes(rows, selected, choose) {
 }
 
 /** @type {(list: List, rows: JobRow[], onDone: () => void) => Child} */
-function toolbar({ topic, group, state }, rows, onDone) {
-  const buttons = bulkActions(state).map((action) => bulkButton(action, { topic, group, rows, onDone }));
+function toolbar(list, rows, onDone) {
+  const { topic, group, state, filter = {} } = list;
+  const actions = bulkActions(state);
+  if (actions.length === 0) return undefined;
+
+  const buttons = actions.map((action) => bulkButton(action, { topic, group, rows, onDone }));
   const hint = rows.length > 0 ? `${count(rows.length)} selected. The list is paused.` : "No job is selected.";
-  const causes =
-    state === "dead" && topic && h("a", { href: topicUrl(topic, "dead-letters") }, "Redrive or purge by cause");
-  return (
-    buttons.length > 0 && h("div", { class: "card-head" }, h("div", { class: "row" }, buttons, muted(hint)), causes)
+  const all = (state !== undefined || isFiltered(filter)) && actions.map((action) => allButton(action, list));
+  return h(
+    "div",
+    { class: "card-head" },
+    h("div", { class: "row", role: "group", "aria-label": "Selected jobs" }, buttons, muted(hint)),
+    all && h("div", { class: "row", role: "group", "aria-label": "All matching jobs" }, all),
   );
 }
 
-/** Claims no more than what was read. @type {(adjective: string, token: string | undefined, next: string) => HTMLElement} */
-function nothing(adjective, token, next) {
-  if (next) return empty("No match so far", "Press Next to search further.");
-  return empty(`No ${token ? "further " : ""}${adjective} jobs`);
-}
+/** @type {(list: List, search: Search<Listed>, token?: string) => HTMLElement} */
+function nothing({ topic, state, filter = {} }, search, token) {
+  const further = token ? "further " : "";
+  if (!isFiltered(filter)) return nothingFound(search, `No ${further}${state ?? "unfinished or dead"} jobs`);
 
-/** @type {(href: string) => HTMLElement} */
-const backlogNote = (href) =>
-  h(
-    "p",
-    { class: "notice info" },
-    "This list skips the newer part of the backlog, where jobs may have been canceled or dropped.",
-    h("a", { href }, "Search from the newest message"),
+  return nothingFound(
+    search,
+    `No ${further}${state ? `${state} ` : ""}job matches`,
+    mayBeId(filter.search ?? "") && "A job's id may be mistyped, or from another cluster or a deleted topic. ",
+    !topic && "This covers the retained jobs of your tasks. To search another topic, open it first.",
   );
+}

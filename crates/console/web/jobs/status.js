@@ -1,21 +1,21 @@
 // A job's status in one group: what it does or waits for, the buttons that fit, its result or error, and its steps.
 
-import { RECREATED, settleButton } from "../components/settle.js";
+import { RECREATED } from "../components/settle.js";
 import { indented, longBlock, storedView, unwrapped } from "../components/values.js";
 import { messageLink, waitReasons } from "../components/waiting.js";
 import { card, copyableCard, copyableId, muted, userBlock, userText, wideFacts } from "../components/widgets.js";
 import { leaseHolder } from "../components/workers.js";
-import { ApiError, jobIdPath, loadTopic, topicPath } from "../lib/api.js";
+import { ApiError, jobIdPath, loadTopic } from "../lib/api.js";
 import { h, update } from "../lib/dom.js";
 import { capitalized, count, dateTime, duration, plural, position, words } from "../lib/format.js";
 import { live } from "../lib/live.js";
-import { may } from "../lib/session.js";
 import { isDeadLetterTopic, topicUrl } from "../lib/urls.js";
 import {
   cancelButton,
   cancelChildrenButton,
   jobPath,
   promoteButton,
+  purgeButton,
   republishButton,
   rescheduleButton,
   retryButton,
@@ -31,7 +31,6 @@ import { startWorkerButton } from "./start-worker.js";
 import { stateBadge } from "./states.js";
 import { StepPager, stepsCard } from "./steps.js";
 
-/** @import { DeadLetterPreview } from "../lib/api.js" */
 /** @import { Child } from "../lib/dom.js" */
 /** @import { Reader } from "../lib/live.js" */
 /** @import { JobStatus, TopicView, WaitView } from "#api" */
@@ -42,7 +41,7 @@ import { StepPager, stepsCard } from "./steps.js";
 /** @import { StepList } from "./steps.js" */
 
 /** @typedef {Omit<JobStatus, "result"> & { result?: string }} Job `result` is JSON text. */
-/** @typedef {{ jobId: Job["id"], isTask: boolean, saved: Saved, list: StepList, signals: Signals, family: Children, isPurged: boolean }} Extras */
+/** @typedef {{ jobId: Job["id"], isTask: boolean, saved: Saved, list: StepList, signals: Signals, family: Children }} Extras */
 /** @typedef {Omit<Job, "id"> & Pick<TopicView, "id" | "max_priority"> & Extras} Status `id` is the topic's. */
 
 /** For a job without a reason to wait. @type {Record<string, string>} */
@@ -65,9 +64,8 @@ const TASK_REASONS = {
   paused: "Its task is paused.",
 };
 const PURGED =
-  "This job failed, and can no longer be retried: its dead letter was purged, acked or removed by retention. To run it anyway, send a copy.";
-const STOPPING =
-  "This job was canceled, but its worker has yet to stop it. Until then, it counts as running and is in no list.";
+  "This job failed, and can no longer be retried: its dead letter was purged, consumed or forwarded. To run it anyway, send a copy.";
+const STOPPING = "This job was canceled, but its worker has yet to stop it.";
 const SUPERSEDED =
   "A later job with the same key has replaced this one. A copy of it would replace that job, if it still waits.";
 
@@ -91,8 +89,7 @@ export function jobStatus(signal, target) {
     const address = { ...target, jobId: job.id };
     const [saved, signals] = await Promise.all([loadSaved(reader, address), loadSignals(reader, address)]);
     const [family, list] = await Promise.all([loadChildren(reader, saved), pager.load(reader, address, saved)]);
-    const isPurged = await lacksDeadLetter(reader, job, path);
-    return { ...job, id, jobId: job.id, max_priority, isTask: target.isTask, saved, list, signals, family, isPurged };
+    return { ...job, id, jobId: job.id, max_priority, isTask: target.isTask, saved, list, signals, family };
   };
 
   // The output refreshes by itself, between the status and these lists.
@@ -116,23 +113,6 @@ export function jobStatus(signal, target) {
   return [status, jobOutput(signal, target), lists];
 }
 
-/** A job stays dead when its dead letter is settled, but cannot be retried. @type {(reader: Reader, job: Job, path: string) => Promise<boolean>} */
-async function lacksDeadLetter(reader, { topic, group, state_name, dead_letter: place }, path) {
-  if (state_name !== "dead" || !place || !may("read", topic)) return false;
-
-  const query = { partition: place.partition, from: place.sequence, max: 1, max_payload_bytes: 0 };
-  /** @type {{ dead_letters: DeadLetterPreview[] }} */
-  const {
-    dead_letters: [letter],
-  } = await reader.get(topicPath(topic, "dlq"), query);
-  if (letter?.message.sequence === place.sequence && letter.state_name !== "ended") return false;
-
-  // A retry since the status was read has also settled it.
-  /** @type {Job} */
-  const again = await reader.get(path, { group });
-  return again.state_name === "dead" && again.dead_letter?.sequence === place.sequence;
-}
-
 /** A card that appears must not take the place of another, whose values the user may have opened. @type {(key: string, card: Child) => Child} */
 const slot = (key, card) => h("div", { class: "contents", "data-key": key }, card);
 
@@ -148,7 +128,7 @@ function view(job) {
     waiting?.member,
     isSuspended(job),
     mayHaveChildren(job),
-    job.isPurged,
+    job.purged,
     wait?.signal,
   ]);
   const buttons = h(
@@ -196,6 +176,7 @@ function headline(job) {
   if (name === "delayed" && due_in_ms != null) return `Delayed for another ${duration(due_in_ms)}`;
   if (name === "retrying" && due_in_ms != null) return `Retrying in ${duration(due_in_ms)}`;
   if (name === "running" && running_ms != null) return `Running for ${duration(running_ms)}`;
+  if (job.purged) return "Purged";
   if (name === "dead" && attempts > 0) return `Dead after ${plural(attempts, "attempt")}`;
   // A job with steps runs many times, and the start is that of its last run.
   const hasNoSteps = saved.isComplete && saved.before === undefined && saved.steps.length === 0;
@@ -230,7 +211,7 @@ function figures(job) {
 /** @type {(job: Status) => Child} */
 function explanation(job) {
   const { topic, group, isTask, partition, sequence, waiting, cause } = job;
-  if (job.isPurged) return h("p", {}, PURGED);
+  if (job.purged) return h("p", {}, PURGED);
   if (job.state_name === "canceled" && job.started_at_ms != null && job.ended_at_ms == null)
     return h("p", {}, STOPPING);
   if (!waiting) return h("p", {}, cause === "superseded" ? SUPERSEDED : MEANINGS[job.state_name]);
@@ -263,7 +244,7 @@ const textCard = (title, text) => copyableCard(title, text, longBlock(text));
 
 /** @type {(job: Status) => Child} */
 function actions(job) {
-  const { topic, id, state_name: state, dead_letter } = job;
+  const { topic, state_name: state } = job;
   const hasChildren = mayHaveChildren(job);
   const cancel = cancelButton(job, { isRunning: state === "running", hasChildren });
 
@@ -272,16 +253,10 @@ function actions(job) {
   if (state === "delayed" || state === "retrying") return [runButton(job), rescheduleButton(job), cancel];
   if (isDeadLetterTopic(topic)) return undefined;
 
-  if (state !== "dead" || job.isPurged)
+  if (state !== "dead" || job.purged)
     return [republishButton(job), state === "canceled" && hasChildren && cancelChildrenButton(job)];
 
-  return [
-    retryButton(job),
-    republishButton(job),
-    dead_letter
-      ? settleButton("purge", { topic, id, places: [dead_letter] })
-      : h("a", { class: "button", href: topicUrl(topic, "dead-letters") }, "Find its dead letter"),
-  ];
+  return [retryButton(job), republishButton(job), purgeButton(job)];
 }
 
 /** The buttons that remove a reason to wait. @type {(job: Status, wait: WaitView) => Child} */

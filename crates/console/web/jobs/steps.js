@@ -59,7 +59,7 @@ export class StepPager {
   }
 }
 
-/** @type {(job: Target & { state_name: string, isPurged: boolean }, list: StepList) => Child} */
+/** @type {(job: Target & { state_name: string, purged?: boolean | null }, list: StepList) => Child} */
 export function stepsCard(job, list) {
   const { page, start, end, older, newer } = list;
   const notice = page.warning && h("p", { class: "notice warn" }, page.warning);
@@ -72,7 +72,7 @@ export function stepsCard(job, list) {
     [
       { title: "Step", class: "step", cell: ({ name }) => userText(name) },
       { title: "Saved value", class: "text rest", cell: stepValue },
-      ...(job.state_name === "dead" && !job.isPurged ? [{ title: "Action", class: "step-action", cell: retry }] : []),
+      ...(job.state_name === "dead" && !job.purged ? [{ title: "Action", class: "step-action", cell: retry }] : []),
     ],
     page.steps.slice(start, end),
     ({ name }) => name,

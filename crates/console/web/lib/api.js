@@ -11,6 +11,8 @@ import { authorization, expire, known, owners } from "./session.js";
 /** @typedef {DeadLetterInfo & { message: MessagePreview }} DeadLetterPreview */
 /** @typedef {BatchMessage & { payload: string }} Outgoing */
 
+/** @typedef {Record<string, string | number | string[] | undefined>} Query A list repeats its parameter. */
+
 /** A failed request. */
 export class ApiError extends Error {
   /**
@@ -36,7 +38,7 @@ export class ApiError extends Error {
 
 /**
  * @typedef {object} RequestOptions
- * @property {Record<string, string | number | undefined>} [query]
+ * @property {Query} [query]
  * @property {object | string} [body] Sent as JSON. A string is JSON text already.
  * @property {AbortSignal} [signal]
  * @property {string} [login] An `Authorization` value to try, in place of the stored one.
@@ -97,6 +99,9 @@ export async function send(
   throw new ApiError(message + (isUnknown ? UNKNOWN_OUTCOME : ""), response.status, details);
 }
 
+/** Reads outside a refresh. @type {Pick<Reader, "get">} */
+export const direct = { get: (path, query) => request("GET", path, { query }) };
+
 /** The response, or `undefined` for a 404. @type {<T>(response: Promise<T>) => Promise<T | undefined>} */
 export async function unlessMissing(response) {
   try {
@@ -125,14 +130,16 @@ export const taskPath = (task) => `v1/tasks/${encodeURIComponent(task)}`;
 /** @type {(exchange: string, ...rest: string[]) => string} */
 export const exchangePath = (...names) => ["v1", "exchanges", ...names].map(encodeURIComponent).join("/");
 
-/** @type {(query: Record<string, string | number | undefined>) => string} */
+/** @type {(query: Query) => string} */
 export function queryString(query) {
-  const pairs = Object.entries(query).flatMap(([name, value]) => (value === undefined ? [] : [[name, String(value)]]));
+  const pairs = Object.entries(query).flatMap(([name, value]) =>
+    [value ?? []].flat().map((one) => [name, String(one)]),
+  );
   return pairs.length ? `?${new URLSearchParams(pairs).toString()}` : "";
 }
 
-/** @type {(text: string) => unknown} */
-function parse(text) {
+/** Returns `undefined` for text that is not JSON. @type {(text: string) => unknown} */
+export function parse(text) {
   try {
     return JSON.parse(text);
   } catch {
@@ -172,7 +179,7 @@ export async function lookForTasks() {
 }
 const LOOKUP_MS = 2000;
 
-/** A topic's id, and whether it is a task. @type {(topic: string, reader: Reader) => Promise<{ id: string, isTask: boolean }>} */
+/** A topic's id, and whether it is a task. @type {(topic: string, reader: Pick<Reader, "get">) => Promise<{ id: string, isTask: boolean }>} */
 export async function describeTopic(topic, reader) {
   const { id, preset } = await loadTopic(topic, reader);
   if (preset === "jobs" || !known.hasTasks) return { id, isTask: preset === "jobs" };

@@ -4,7 +4,7 @@ import { ApiError, request } from "./api.js";
 import { h, update } from "./dom.js";
 import { readable } from "./format.js";
 
-/** @import { RequestOptions } from "./api.js" */
+/** @import { Query, RequestOptions } from "./api.js" */
 /** @import { Child } from "./dom.js" */
 
 export const POLL_MS = 2000;
@@ -14,6 +14,8 @@ const TIMEOUT_MS = 15_000;
 /** A costly request is followed by a pause this many times as long. */
 export const REST_FACTOR = 50;
 const REST_MAX_MS = 30_000;
+/** Leaves the browser connections for the rest of the page. */
+const PARALLEL = 4;
 const NO_LEADER = "This node knows no leader, and shows its own copy of the state.";
 
 /** @typedef {{ reason: string, since?: number }} Staleness `since` is when the data was last current. */
@@ -50,7 +52,7 @@ export class Reader {
   /**
    * @template T
    * @param {string} path
-   * @param {Record<string, string | number | undefined>} [query]
+   * @param {Query} [query]
    * @param {string} [verbatim] A member of the response to return as its JSON text.
    * @returns {Promise<T>}
    */
@@ -176,6 +178,16 @@ export function pause(ms) {
     const timer = setTimeout(end, ms);
     events.addEventListener("refresh", end);
   });
+}
+
+/** @type {(ms: number) => Promise<void>} */
+export const sleep = (ms) => new Promise((resolve) => setTimeout(resolve, ms));
+
+/** @type {<Item>(items: Item[], run: (item: Item) => Promise<void>) => Promise<void>} */
+export async function inParallel(items, run) {
+  for (let start = 0; start < items.length; start += PARALLEL) {
+    await Promise.all(items.slice(start, start + PARALLEL).map(run));
+  }
 }
 
 document.addEventListener("visibilitychange", refresh);

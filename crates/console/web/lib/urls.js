@@ -2,6 +2,8 @@
 
 import { queryString } from "./api.js";
 
+/** @import { Query } from "./api.js" */
+
 /**
  * What a page is built from.
  * @typedef {object} Route
@@ -32,8 +34,8 @@ export const isName = (text) => new RegExp(`^${NAME}$`).test(text);
 /** @type {(task: string) => string} */
 export const taskUrl = (task) => `#/tasks/${encodeURIComponent(task)}`;
 
-/** The jobs of a task, or of all. @type {(task?: string, state?: string) => string} */
-export const taskJobsUrl = (task, state) => `#/jobs${queryString({ task, state })}`;
+/** The jobs of a task, or of all. @type {(task?: string, state?: string, filter?: Query) => string} */
+export const taskJobsUrl = (task, state, filter) => `#/jobs${queryString({ task, state, ...filter })}`;
 
 /** The characters of a job's id. Only the node knows its format. */
 export const JOB_ID = String.raw`[\w~-]{1,200}`;
@@ -44,7 +46,7 @@ export const jobUrl = (id, group) => `#/jobs/${id}${queryString({ group })}`;
 /** @type {(exchange: string) => string} */
 export const exchangeUrl = (exchange) => `#/exchanges/${encodeURIComponent(exchange)}`;
 
-/** The current page with other parameters. @type {(query: Record<string, string | number | undefined>) => string} */
+/** The current page with other parameters. @type {(query: Query) => string} */
 export const withQuery = (query) => (location.hash.split("?")[0] ?? "") + queryString(query);
 
 /** @type {(runbook: string) => string} */

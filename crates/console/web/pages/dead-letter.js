@@ -5,12 +5,12 @@ import { RECREATED, settleButtons } from "../components/settle.js";
 import { timeline } from "../components/timeline.js";
 import { detailHeading } from "../components/topic-frame.js";
 import { card, copyableId, empty, userBlock, wideFacts } from "../components/widgets.js";
-import { topicId, topicPath } from "../lib/api.js";
+import { queryString, topicId, topicPath } from "../lib/api.js";
 import { h } from "../lib/dom.js";
 import { count, position, words } from "../lib/format.js";
 import { live } from "../lib/live.js";
 import { nameText } from "../lib/names.js";
-import { messageUrl } from "../lib/urls.js";
+import { messageUrl, topicUrl } from "../lib/urls.js";
 
 /** @import { Child } from "../lib/dom.js" */
 /** @import { Reader } from "../lib/live.js" */
@@ -63,14 +63,14 @@ export function deadLetterPage({ signal, topic, partition, sequence }) {
     const standing = (now) => {
       const obstacle = now.id === id ? whyInactive(now.letter) : RECREATED;
       if (obstacle) return h("p", { class: "notice info" }, obstacle);
-      return h("div", { class: "row" }, settleButtons({ topic, id, cause: letter, places: [message] }));
+      return h("div", { class: "row" }, settleButtons({ topic, id, letter }));
     };
     const actions = live(signal, (reader) => load(reader, 0), standing);
     const contents = h(
       "div",
       { class: "stack" },
       card("Failure", [failure, error && errorText, actions]),
-      messageCards({ ...message, headers }),
+      messageCards({ ...message, headers }, (tag) => topicUrl(topic, "dead-letters") + queryString({ tag })),
     );
     return h("div", { class: "columns" }, contents, timeline(signal, { topic, ...origin }));
   };

@@ -4,17 +4,17 @@ import { select } from "../components/form.js";
 import { nameLabel } from "../components/names.js";
 import { loadPartial } from "../components/shards.js";
 import { topicFrame } from "../components/topic-frame.js";
-import { card, empty, field, heading, userText } from "../components/widgets.js";
-import { allButton, RETRY, RUN } from "../jobs/bulk.js";
+import { card, field, heading, userText } from "../components/widgets.js";
+import { filterForm, filterIn, isFiltered } from "../jobs/filter.js";
 import { jobList } from "../jobs/list.js";
-import { FINAL, STATES } from "../jobs/states.js";
+import { STATES } from "../jobs/states.js";
 import { countJobs, jobsUrl, jobTabs } from "../jobs/tabs.js";
 import { ApiError, chooseGroup, describeTopic, loadTopic, request, taskPath, topicPath } from "../lib/api.js";
 import { h, update } from "../lib/dom.js";
-import { count } from "../lib/format.js";
 import { live } from "../lib/live.js";
 import { isName, taskJobsUrl, taskUrl } from "../lib/urls.js";
 
+/** @import { Filter } from "../jobs/filter.js" */
 /** @import { JobState } from "../jobs/states.js" */
 /** @import { Counts } from "../jobs/tabs.js" */
 /** @import { Child } from "../lib/dom.js" */
@@ -34,29 +34,28 @@ export function jobsPage({ signal, query }) {
   const state = stateIn(query);
   const requested = query.get("task") ?? "";
   const task = requested || undefined;
-  const top = heading("Jobs", { actions: taskChoice(requested, state), topic: isName(requested) ? task : undefined });
-  if (task && !isName(task)) return [top, noSuchTask(signal, task, state)];
+  const filter = filterIn(query);
+  const [box, suggestions] = taskChoice(requested);
+  const top = [
+    heading("Jobs", { topic: isName(requested) ? task : undefined }),
+    filterForm(filter, (chosen) => taskJobsUrl(box.value.trim() || undefined, state, chosen), [box, suggestions]),
+  ];
+  const missing = () => noSuchTask(signal, requested, (name) => taskJobsUrl(name, state, filter));
+  if (task && !isName(task)) return [top, missing()];
 
   /** @type {(reader: Reader) => Promise<{ jobs: Counts }>} */
   const loadCounts = (reader) => (task ? reader.get(taskPath(task)) : loadPartial(reader, "v1/tasks", { limit: 0 }));
-  /** @type {(found: { jobs: Counts }) => Child} */
-  const countsView = ({ jobs }) => [
-    jobTabs(jobs, (state) => taskJobsUrl(task, state), state),
-    h(
-      "div",
-      { class: "card-head scope" },
-      h(
-        "div",
-        { class: "row links" },
-        state
-          ? h("a", { href: taskJobsUrl(task) }, "Show all unfinished and dead jobs")
-          : h("span", { class: "muted" }, "All unfinished and dead jobs"),
-        task && h("a", { href: taskUrl(task) }, "Open the task"),
-      ),
-      state === "retrying" && allButton(RUN, { task, state, total: jobs.retrying }),
-      state === "dead" && allButton(RETRY, { task, state, total: jobs.dead }),
-    ),
-  ];
+  /** @type {(counts?: Counts) => Child} */
+  const tabs = (counts) => jobTabs(counts, (state) => taskJobsUrl(task, state, filter), state);
+  const scope = isFiltered(filter) ? "matches in any state" : "unfinished and dead jobs";
+  const links = h(
+    "div",
+    { class: "row links" },
+    state
+      ? h("a", { href: taskJobsUrl(task, undefined, filter) }, `Show all ${scope}`)
+      : h("span", { class: "muted" }, `All ${scope}`),
+    task && h("a", { href: taskUrl(task) }, "Open the task"),
+  );
 
   // The buttons depend on the task's owner. A name that is no task gets one error, not one for each part.
   /** @type {(reader: Reader) => Promise<boolean>} */
@@ -70,35 +69,28 @@ export function jobsPage({ signal, query }) {
     }
   };
   const view = () => [
-    live(signal, loadCounts, countsView),
-    h(
-      "div",
-      { class: "card" },
-      state && FINAL.has(state) && !task
-        ? taskLinks(signal, state)
-        : jobList(signal, { topic: task, state, isTask: true }, query),
-    ),
+    isFiltered(filter) ? tabs() : live(signal, loadCounts, ({ jobs }) => tabs(jobs)),
+    links,
+    jobList(signal, { topic: task, state, filter, isTask: true }, query),
   ];
-  return [
-    top,
-    live(signal, exists, (found) => (found ? view() : noSuchTask(signal, requested, state)), { once: true }),
-  ];
+  return [top, live(signal, exists, (found) => (found ? view() : missing()), { once: true })];
 }
 
-/** Links to the tasks whose name or app contains the text. @type {(signal: AbortSignal, search: string, state?: JobState) => Child} */
-function noSuchTask(signal, search, state) {
+/** Links to the tasks whose name or app contains the text. @type {(signal: AbortSignal, search: string, url: (task: string) => string) => Child} */
+function noSuchTask(signal, search, url) {
   /** @type {(list: TasksView) => Child} */
   const view = ({ tasks }) => {
-    const links = tasks.map(({ name }) => h("li", {}, h("a", { href: taskJobsUrl(name, state) }, nameLabel(name))));
+    const links = tasks.map(({ name }) => h("li", {}, h("a", { href: url(name) }, nameLabel(name))));
     return links.length > 0 && card("Matching tasks", h("ul", { class: "chips" }, links));
   };
-  const text = [
-    "You have no task named ",
-    userText(search),
-    ". This filter takes a task, and does not search arguments.",
-  ];
+  const instead = h("a", { href: taskJobsUrl(undefined, undefined, { search }) }, "Search the jobs for it");
   return [
-    h("p", { class: "notice warn", role: "alert" }, h("span", {}, text)),
+    h(
+      "p",
+      { class: "notice warn", role: "alert" },
+      h("span", {}, "You have no task named ", userText(search), "."),
+      instead,
+    ),
     live(
       signal,
       (reader) => loadPartial(reader, "v1/tasks", { search: search.slice(0, 200), limit: SUGGESTIONS_MAX }),
@@ -107,28 +99,8 @@ function noSuchTask(signal, search, state) {
   ];
 }
 
-/** Jobs that have ended are found by reading one task's history. @type {(signal: AbortSignal, state: JobState) => HTMLElement} */
-function taskLinks(signal, state) {
-  /** @type {(list: TasksView) => Child} */
-  const view = ({ tasks, jobs }) => {
-    if (jobs[state] === 0) return empty(`No ${state} jobs`);
-
-    const links = tasks
-      .filter((task) => task.jobs[state] > 0)
-      .map(({ name, jobs }) =>
-        h("li", {}, h("a", { href: taskJobsUrl(name, state) }, nameLabel(name)), ` ${count(jobs[state])}`),
-      );
-    return empty(
-      "Choose a task",
-      `The ${state} jobs are listed for one task at a time.`,
-      h("ul", { class: "chips" }, links),
-    );
-  };
-  return live(signal, (reader) => loadPartial(reader, "v1/tasks", { limit: SUGGESTIONS_MAX }), view);
-}
-
-/** There can be thousands of tasks, so the box suggests those that match what is typed. @type {(task: string, state?: JobState) => HTMLElement} */
-function taskChoice(task, state) {
+/** There can be thousands of tasks, so the box suggests those that match what is typed. @type {(task: string) => [HTMLInputElement, HTMLElement]} */
+function taskChoice(task) {
   const suggestions = h("datalist", { id: "task-names" });
   const label = { placeholder: "All tasks", "aria-label": "Task", autocomplete: "off", spellcheck: "false" };
   const input = h("input", { id: "task", type: "search", list: suggestions.id, value: task, maxlength: 200, ...label });
@@ -144,49 +116,49 @@ function taskChoice(task, state) {
     const options = found.tasks.map(({ name }) => h("option", { value: name }));
     update(suggestions, options);
   };
-  /** @type {(event: Event) => void} */
-  const apply = (event) => {
-    event.preventDefault();
-    location.hash = taskJobsUrl(input.value.trim() || undefined, state);
-  };
   input.onfocus = suggest;
   input.oninput = (event) => {
     // Picking a suggestion or clearing the box is a complete choice. Typing is not.
     if (event instanceof InputEvent && event.inputType !== "insertReplacementText") void suggest();
-    else apply(event);
+    else input.form?.requestSubmit();
   };
-  return h("form", { class: "row", role: "search", onsubmit: apply }, input, suggestions, h("button", {}, "Filter"));
+  return [input, suggestions];
 }
 
 /** @type {(route: Route) => Child} */
 export function groupJobsPage({ signal, topic, query }) {
-  const state = stateIn(query) ?? "pending";
+  const filter = filterIn(query);
+  const state = stateIn(query) ?? (isFiltered(filter) ? undefined : "pending");
 
   /** @type {(reader: Reader) => Promise<Choices>} */
   const load = async (reader) => ({
     ...(await describeTopic(topic, reader)),
     ...(await chooseGroup(topic, reader, query.get("group"))),
   });
+  /** A search covers all states, unless the user has chosen one. @type {(group: string) => Child} */
+  const form = (group) => filterForm(filter, (chosen) => jobsUrl(topic, group, stateIn(query), chosen));
   /** @type {(choices: Choices) => Child} */
   const view = ({ groups, group, isTask }) => {
     if (!group) {
       return [
         h("p", { class: "notice info" }, "No group reads this topic yet. These jobs wait for its first consumer."),
-        h("div", { class: "card" }, jobList(signal, { topic, group: "default", state: "pending", isTask }, query)),
+        form("default"),
+        jobList(signal, { topic, group: "default", state: "pending", filter, isTask }, query),
       ];
     }
 
     const choice = select(Object.fromEntries(groups.map((name) => [name, name])), group);
-    choice.onchange = () => (location.hash = jobsUrl(topic, choice.value, state));
-    const counts = live(
-      signal,
-      async (reader) => countJobs(reader, topic, await reader.get(topicPath(topic, "groups", group))),
-      (found) => jobTabs(found, jobsUrl.bind(null, topic, group), state),
-    );
+    choice.onchange = () => (location.hash = jobsUrl(topic, choice.value, state, filter));
+    /** @type {(reader: Reader) => Promise<Counts>} */
+    const loadCounts = async (reader) => countJobs(reader, topic, await reader.get(topicPath(topic, "groups", group)));
+    /** @type {(counts?: Counts) => Child} */
+    const tabs = (counts) => jobTabs(counts, (state) => jobsUrl(topic, group, state, filter), state);
+    const any = h("a", { href: jobsUrl(topic, group, undefined, filter) }, "Show all matches in any state");
     return [
       groups.length > 1 && h("div", { class: "row" }, field("Group", choice)),
-      counts,
-      h("div", { class: "card" }, jobList(signal, { topic, group, state, isTask }, query)),
+      form(group),
+      isFiltered(filter) ? [tabs(), state && h("p", {}, any)] : live(signal, loadCounts, tabs),
+      jobList(signal, { topic, group, state, filter, isTask }, query),
     ];
   };
   return topicFrame(topic, "Jobs", live(signal, load, view, { once: true }));

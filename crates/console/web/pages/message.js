@@ -6,9 +6,10 @@ import { nameLabel } from "../components/names.js";
 import { timeline } from "../components/timeline.js";
 import { detailHeading } from "../components/topic-frame.js";
 import { card, empty, heading } from "../components/widgets.js";
-import { explainLookup } from "../jobs/find.js";
+import { explainLookup, MALFORMED, mayBeId } from "../jobs/find.js";
 import { jobStatus } from "../jobs/status.js";
-import { chooseGroup, describeTopic, jobIdPath, topicPath } from "../lib/api.js";
+import { jobsUrl } from "../jobs/tabs.js";
+import { ApiError, chooseGroup, describeTopic, jobIdPath, topicPath } from "../lib/api.js";
 import { h, update } from "../lib/dom.js";
 import { position } from "../lib/format.js";
 import { live } from "../lib/live.js";
@@ -37,6 +38,7 @@ export function messagePage(route) {
 export function jobPage({ signal, jobId, query }) {
   /** @type {(reader: Reader) => Promise<JobView>} */
   const find = async (reader) => {
+    if (!mayBeId(jobId)) throw new ApiError(MALFORMED, 400);
     try {
       return await reader.get(jobIdPath(jobId), { group: query.get("group") ?? undefined });
     } catch (error) {
@@ -79,7 +81,10 @@ const messageHeading = ({ topic, partition, sequence }) =>
   detailHeading(`Message ${position(partition, sequence)}`, topic, "Messages");
 
 /** @type {(signal: AbortSignal, job: Target) => HTMLElement} */
-function contents(signal, { topic, partition, sequence, isTask }) {
+function contents(signal, { topic, group, partition, sequence, isTask }) {
+  /** @type {(tag: string) => string} */
+  const tagUrl = (tag) =>
+    isTask ? taskJobsUrl(undefined, undefined, { tag }) : jobsUrl(topic, group, undefined, { tag: [tag] });
   const title = isTask ? "Arguments" : "Payload";
   /** @type {(reader: Reader) => Promise<{ messages: MessagePreview[] }>} */
   const load = (reader) =>
@@ -88,7 +93,7 @@ function contents(signal, { topic, partition, sequence, isTask }) {
   return live(
     signal,
     load,
-    ({ messages: [message] }) => (message?.sequence === sequence ? messageCards(message, title) : gone()),
+    ({ messages: [message] }) => (message?.sequence === sequence ? messageCards(message, tagUrl, title) : gone()),
     { once: true },
   );
 }

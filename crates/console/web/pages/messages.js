@@ -1,47 +1,33 @@
 // Browses and searches the messages of a topic, newest first, without leasing them.
 
 import { select } from "../components/form.js";
-import { headerLines, preview, textOrHex, typeOf } from "../components/message.js";
+import { liveSearch, nothingFound } from "../components/live-search.js";
+import { preview, textOrHex, typeOf } from "../components/message.js";
 import { topicFrame } from "../components/topic-frame.js";
-import {
-  button,
-  card,
-  copyableId,
-  empty,
-  field,
-  muted,
-  pageLink,
-  table,
-  turnLinks,
-  userText,
-} from "../components/widgets.js";
-import { stateBadge } from "../jobs/states.js";
-import { ApiError, chooseGroup, topicPath } from "../lib/api.js";
-import { fromBase64, hex } from "../lib/bytes.js";
+import { card, copyableId, empty, field, muted, pageLink, table, turnLinks, userText } from "../components/widgets.js";
+import { jobSearch } from "../jobs/listing.js";
+import { stateBadge, STATES } from "../jobs/states.js";
+import { chooseGroup, topicPath } from "../lib/api.js";
 import { h } from "../lib/dom.js";
-import { dateTime, plural, position, size } from "../lib/format.js";
-import { live, refresh } from "../lib/live.js";
-import { Cursor, scanMessages } from "../lib/message-scan.js";
-import { contains } from "../lib/names.js";
+import { capitalized, dateTime, position, size } from "../lib/format.js";
+import { live } from "../lib/live.js";
+import { may } from "../lib/session.js";
 import { messageUrl, numberIn, withQuery } from "../lib/urls.js";
 
 /** @import { Column } from "../components/widgets.js" */
+/** @import { Listed } from "../jobs/listing.js" */
 /** @import { Child } from "../lib/dom.js" */
 /** @import { Reader } from "../lib/live.js" */
-/** @import { Step } from "../lib/message-scan.js" */
-/** @import { GroupView, TopicView } from "#api" */
+/** @import { Search } from "../lib/search.js" */
+/** @import { TopicView } from "#api" */
 /** @import { MessagePreview } from "../lib/api.js" */
 /** @import { Route } from "../lib/urls.js" */
 
+/** @typedef {MessagePreview & { job: Listed["jobs"][number] }} Row */
 /** @typedef {{ about: TopicView, groups: string[], group?: string }} Choices */
 
-const UNSETTLED = {
-  pending: "Pending",
-  delayed: "Delayed",
-  retrying: "Retrying",
-  running: "Running",
-  unreadable: "Unreadable",
-};
+const CONDITIONS = ["key", "header", "text", "state"];
+const STATE_LABELS = Object.fromEntries([...STATES, "unreadable", "ended"].map((state) => [state, capitalized(state)]));
 
 /** @type {(route: Route) => Child} */
 export function messagesPage(route) {
@@ -82,7 +68,8 @@ function filters({ about, groups, group }, query, show) {
   const controls = {
     key: h("input", { type: "search", spellcheck: "false", value: query.get("key") ?? "" }),
     header: h("input", { type: "search", spellcheck: "false", value: query.get("header") ?? "" }),
-    state: select({ "": "Any", ...UNSETTLED, ended: "Ended" }, query.get("state") ?? ""),
+    text: h("input", { type: "search", spellcheck: "false", value: query.get("text") ?? "" }),
+    state: select({ "": "Any", ...STATE_LABELS }, query.get("state") ?? ""),
     group: h("select", {}, options(groups, group)),
     partition: h("select", {}, h("option", { value: "" }, "All"), options(indexes, query.get("partition"))),
     to: h("input", { type: "number", min: 1, max: 1e14 }),
@@ -106,6 +93,7 @@ function filters({ about, groups, group }, query, show) {
     { class: "fields", role: "search", onsubmit: apply },
     field("Key", controls.key),
     field("Header or property", controls.header),
+    field("Text in the payload", controls.text),
     groups.length > 0 && field("State", controls.state),
     groups.length > 1 && field("In group", controls.group),
     field(about.max_priority ? "Priority" : "Partition", controls.partition),
@@ -116,147 +104,98 @@ function filters({ about, groups, group }, query, show) {
 
 /** @type {(signal: AbortSignal, topic: string, group: string | undefined, query: URLSearchParams) => HTMLElement} */
 function list(signal, topic, group, query) {
-  /** @type {Step | undefined} */
-  let last;
-  const readAgain = () => {
-    last = undefined;
-    refresh();
-  };
+  if (!may("read", topic)) return empty("Not available", "Browsing messages needs the read grant.");
 
-  /** @type {(reader: Reader) => Promise<Step>} */
-  const load = async (reader) => {
-    if (!last || last.isCheap) last = await search(reader, topic, group, query);
-    return last;
+  const conditions = {
+    ...Object.fromEntries([...CONDITIONS, "page_token"].map((name) => [name, query.get(name) || undefined])),
+    order: "newest",
+    group,
+    partition: numberIn(query, "partition"),
+    to_sequence: numberIn(query, "to"),
   };
-
-  return live(signal, load, (step) => [
-    step.messages.length > 0
-      ? table("Messages", columns(topic, group, step), step.messages, ({ partition, sequence }) =>
-          position(partition, sequence),
-        )
-      : nothing(query, step),
-    paging(query, step),
-    !step.isCheap &&
-      h(
-        "p",
-        { class: "notice info" },
-        "This list is costly to read, so it does not refresh.",
-        button("Read again", readAgain),
-      ),
-  ]);
+  /** @type {(search: Search<Listed>) => Child} */
+  const view = (search) => {
+    const rows = search.pages
+      .flatMap(({ jobs }) => jobs)
+      .flatMap((job) => (job.message ? { ...job.message, job } : []));
+    return [
+      rows.length > 0
+        ? table("Messages", columns(topic, group, rows), rows, ({ job }) => position(job.partition, job.sequence))
+        : nothing(query, search),
+      paging(query, search),
+    ];
+  };
+  return liveSearch(signal, () => jobSearch(topicPath(topic, "jobs"), conditions), view);
 }
 
-/** @type {(reader: Reader, topic: string, group: string | undefined, query: URLSearchParams) => Promise<Step>} */
-async function search(reader, topic, group, query) {
-  const key = query.get("key");
-  const header = query.get("header");
-  const state = query.get("state");
-  const chosen = numberIn(query, "partition");
-
-  /** @type {TopicView} */
-  const about = await reader.get(topicPath(topic));
-  const partitions = about.partition_stats.filter(({ index }) => index === (chosen ?? index));
-  if (partitions.length === 0) throw new ApiError("No such partition.", 404);
-
-  /** @type {{ groups: GroupView[] }} */
-  const { groups } = state && state in UNSETTLED ? await reader.get(topicPath(topic, "groups")) : { groups: [] };
-  const floors = new Map(
-    groups.find((row) => row.group === group)?.partitions.map((row) => [row.partition, row.floor]),
-  );
-
-  // `to` has one sequence for each partition, or one for all.
-  const ends = query
-    .get("to")
-    ?.match(/\d{1,15}/g)
-    ?.map(Number) ?? [Infinity];
-  const cursors = partitions.map(
-    (partition, index) =>
-      new Cursor(partition, { from: floors.get(partition.index) ?? 1, to: ends[ends.length > 1 ? index : 0] ?? 0 }),
-  );
-  return scanMessages(
-    { topic, group, reader },
-    cursors,
-    (message) =>
-      (!key || keyOf(message) === key) &&
-      (!state || message.state_name === state) &&
-      (!header || headerLines(message).some((line) => contains(unspaced(line), unspaced(header)))),
-  );
-}
-
-/** @type {(header: string) => string} */
-const unspaced = (header) => header.replace(/ *: */g, ":");
-
-/** The key as the list shows it. @type {(message: MessagePreview) => string} */
-const keyOf = ({ key, key_encoding }) => (key && key_encoding ? hex(fromBase64(key)) : (key ?? ""));
-
-/** @type {(query: URLSearchParams) => boolean} */
-const isSearch = (query) => query.has("key") || query.has("header") || query.has("state");
-
-/** @type {(topic: string, group: string | undefined, step: Step) => Column<MessagePreview>[]} */
-function columns(topic, group, { messages }) {
-  /** @type {(name: keyof MessagePreview) => boolean} */
-  const has = (name) => messages.some((message) => name in message);
-  /** @type {(Column<MessagePreview> | false)[]} */
+/** @type {(topic: string, group: string | undefined, rows: Row[]) => Column<Row>[]} */
+function columns(topic, group, rows) {
+  /** @type {(Column<Row> | false)[]} */
   const all = [
     {
       title: "Message",
       class: "tight",
-      cell: ({ partition, sequence }) =>
+      cell: ({ job: { partition, sequence } }) =>
         h("a", { href: messageUrl(topic, partition, sequence, group) }, position(partition, sequence)),
     },
-    has("state_name") && {
-      title: "State",
-      class: "tight",
-      cell: ({ state_name }) => state_name && stateBadge({ state_name }),
+    group !== undefined && { title: "State", class: "tight", cell: ({ job }) => stateBadge(job) },
+    rows.some(({ priority }) => priority != null) && {
+      title: "Priority",
+      class: "number optional",
+      cell: ({ priority }) => String(priority ?? 0),
     },
-    has("priority") && { title: "Priority", class: "number optional", cell: ({ priority }) => String(priority ?? 0) },
     { title: "Stored", class: "tight optional", cell: ({ timestamp }) => dateTime(timestamp * 1000) },
-    has("due_at_ms") && {
+    rows.some(({ job }) => job.due_at_ms != null) && {
       title: "Due",
       class: "tight optional",
-      cell: ({ due_at_ms }) => due_at_ms != null && dateTime(due_at_ms),
+      cell: ({ job: { due_at_ms } }) => due_at_ms != null && dateTime(due_at_ms),
     },
     {
       title: "Key",
       class: "key optional",
       cell: ({ key, key_encoding }) => (key ? textOrHex(key, key_encoding) : muted("none")),
     },
-    messages.some(typeOf) && {
+    rows.some(typeOf) && {
       title: "Type",
       class: "key optional",
       cell: (message) => userText(typeOf(message) ?? ""),
     },
     { title: "Payload", class: "grow", cell: preview },
     { title: "Size", class: "number optional", cell: (message) => size(message.payload_bytes) },
-    has("id") && { title: "Job id", class: "tight optional", cell: ({ id }) => id && copyableId(id) },
+    rows.some(({ job }) => job.id) && {
+      title: "Job id",
+      class: "tight optional",
+      cell: ({ job }) => job.id && copyableId(job.id),
+    },
   ];
   return all.filter((column) => column !== false);
 }
 
-/** Claims no more than what was read. @type {(query: URLSearchParams, step: Step) => HTMLElement} */
-function nothing(query, { rest }) {
-  if (rest) return empty("No match so far", "Press Older to search further back.");
-  if (isSearch(query))
-    return empty(
-      query.has("to") ? "No older message matches" : "No message matches",
+/** @type {(query: URLSearchParams, search: Search<Listed>) => HTMLElement} */
+function nothing(query, search) {
+  const isOlder = query.has("to") || query.has("page_token");
+  if (CONDITIONS.some((name) => query.has(name)))
+    return nothingFound(
+      search,
+      `No ${isOlder ? "older " : ""}message matches`,
       query.has("key") && "A key must match exactly.",
     );
-  if (query.has("to") && !query.has("partition")) return empty("No older messages are retained");
-  return empty(
+  if (isOlder && !query.has("partition")) return nothingFound(search, "No older messages are retained");
+  return nothingFound(
+    search,
     query.has("partition") ? "No messages in this partition" : "No messages",
     "New messages appear here. Browsing does not lease them.",
   );
 }
 
-/** @type {(query: URLSearchParams, step: Step) => HTMLElement} */
-function paging(query, { examined, rest }) {
-  /** @type {(to?: string) => string} */
-  const url = (to) => withQuery({ ...Object.fromEntries(query), to });
+/** @type {(query: URLSearchParams, search: Search<Listed>) => HTMLElement} */
+function paging(query, { isFinished, next }) {
+  const kept = Object.fromEntries(query);
+  const newest = withQuery({ ...kept, to: undefined, page_token: undefined });
   return h(
     "nav",
     { class: "pager", "aria-label": "Pages" },
-    muted(isSearch(query) && `Searched ${plural(examined, "message")}.`),
-    pageLink("Newest", query.has("to") && url()),
-    turnLinks("Newer", "Older", rest && url(rest.join("-"))),
+    pageLink("Newest", (query.has("to") || query.has("page_token")) && newest),
+    turnLinks("Newer", "Older", isFinished && Boolean(next) && withQuery({ ...kept, page_token: next })),
   );
 }

@@ -4,7 +4,9 @@ import { findingList, findingsLoader } from "../components/findings.js";
 import { nameLabel } from "../components/names.js";
 import { loadPartial } from "../components/shards.js";
 import { card, empty, facts, figure, heading, muted, relativeTime, userBlock } from "../components/widgets.js";
-import { allButton, RETRY, RUN } from "../jobs/bulk.js";
+import { allButton } from "../jobs/bulk-all.js";
+import { RETRY, RUN } from "../jobs/bulk.js";
+import { filterForm } from "../jobs/filter.js";
 import { groupButtons } from "../jobs/limits.js";
 import { startWorkerButton } from "../jobs/start-worker.js";
 import { jobTabs } from "../jobs/tabs.js";
@@ -62,7 +64,11 @@ export function taskPage({ signal, topic }) {
       workerCard(task, workers),
     ];
   };
-  return [heading(nameLabel(topic), { trail: [["Tasks", "#/tasks"]], actions, topic }), live(signal, load, view)];
+  return [
+    heading(nameLabel(topic), { trail: [["Tasks", "#/tasks"]], actions, topic }),
+    filterForm({}, (filter) => taskJobsUrl(topic, undefined, filter)),
+    live(signal, load, view),
+  ];
 }
 
 /** @type {(task: TaskView, resumesInMs?: number | null) => Child} */
@@ -123,16 +129,24 @@ function failures(task) {
       "p",
       {},
       muted(
+        error.group !== error.text && "Errors like it were ",
         `${count(error.count)} of the last ${plural(error.of, "failure")}, most recently `,
         relativeTime(error.last_at_ms),
         ". ",
       ),
+    ),
+    h(
+      "p",
+      { class: "row links" },
       error.job_id && h("a", { href: jobUrl(error.job_id) }, "See its stack trace"),
+      h("a", { href: taskJobsUrl(name, undefined, { error_group: error.group }) }, "See the jobs with this error"),
     ),
   ];
+  const list = { topic: name, isTask: true };
   const remedies = [
-    allButton(RUN, { task: name, state: "retrying", total: jobs.retrying }),
-    allButton(RETRY, { task: name, state: "dead", total: jobs.dead }),
+    jobs.retrying > 0 &&
+      allButton(RUN, { ...list, state: "retrying" }, `Run ${plural(jobs.retrying, "retrying job")} now…`),
+    jobs.dead > 0 && allButton(RETRY, { ...list, state: "dead" }, `Retry ${plural(jobs.dead, "dead job")}…`),
   ];
   return card("Commonest error", [text ?? none, remedies.some(Boolean) && h("div", { class: "row" }, remedies)]);
 }
