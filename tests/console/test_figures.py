@@ -1,16 +1,19 @@
 """A figure or a state is true, or absent."""
 
+import random
 import re
+import time
 
 import pytest
 from playwright.sync_api import expect
 
-from browser import create, publish, reject
+from browser import consume, create, enqueue, publish, reject, settle, shop_worker
 from harness import until
 from harness.nodes import Node, running, token, token_entry
 from test_access import PASSWORD, enter
-from test_jobs import HOUR_MS, press
-from test_steps import headline, lease, start
+from test_job_lists import listed, tabs
+from test_jobs import HOUR_MS, block, press
+from test_steps import headline, lease, rows, start, states
 from test_topics import fact
 
 
@@ -36,10 +39,58 @@ def test_a_purged_job_offers_no_retry(page, node):
     remedies = page.get_by_role("button", name=re.compile("Retry|Purge"))
     expect(remedies).to_have_count(3)
 
-    node.http("POST", "/v1/topics/album/dlq", {"action": "purge"})
+    press(page, "Purge…", "Purge the job")
+    expect(fact(page, "State")).to_have_text("purged")
+    expect(page.locator(".timeline strong").last).to_have_text("Purged")
     expect(page.get_by_text("can no longer be retried")).to_be_visible()
     expect(remedies).to_have_count(0)
     expect(page.get_by_role("button", name="Enqueue again")).to_be_enabled()
+
+
+def test_purged_jobs_count_as_dropped(page, node):
+    create(node, "album", preset="jobs")
+    publish(node, "album", [{"payload": 1}] * 30)
+    reject(node, "album", 30, "bug")
+    node.http("POST", "/v1/topics/album/dlq", {"action": "redrive", "limit": 10})
+    settle(node, "album", consume(node, "album", 10))
+    node.http("POST", "/v1/topics/album/dlq", {"action": "purge"})
+
+    for path in ["jobs?task=album&state=dropped", "topics/album/jobs?state=dropped"]:
+        page.goto(f"{node.console}#/{path}")
+        expect(tabs(page)).to_contain_text(["Done 10", "Dead 0", "Dropped 20"])
+        expect(page.get_by_role("cell", name="purged")).to_have_count(20)
+
+
+def test_the_commonest_error_is_the_commonest_and_leads_to_its_jobs(page, node):
+    create(node, "album", preset="jobs")
+    publish(node, "album", [{"payload": 1}] * 21)
+    reject(node, "album", 20, "HTTP 401 from gateway")
+    reject(node, "album", 1, "HTTP 500 from gateway")
+    page.goto(f"{node.console}#/tasks/album")
+    expect(block(page, "Commonest error")).to_have_text("HTTP 401 from gateway")
+    expect(page.get_by_text("20 of the last 21 failures")).to_be_visible()
+
+    page.get_by_role("link", name="See the jobs with this error").click()
+    expect(listed(page)).to_have_count(20)
+
+
+@pytest.mark.long
+def test_a_task_that_fails_most_jobs_is_flagged_and_stays_so(page, node):
+    create(node, "album", preset="jobs", max_attempts=1)
+    page.goto(f"{node.console}#/tasks")
+    finding = page.get_by_text("Failing task")
+    rng = random.Random(1)
+
+    def work():
+        publish(node, "album", [{"payload": 1}] * 20)
+        for handle in consume(node, "album", 20):
+            settle(node, "album", [handle], **({"settle": "nack", "reason": "bug"} if rng.random() < 0.6 else {}))
+        return finding.is_visible()
+
+    until(work, timeout_s=60)
+    end = time.monotonic() + 15
+    while time.monotonic() < end:
+        assert work()
 
 
 def test_a_canceled_job_says_that_it_still_runs(page, node):
@@ -47,6 +98,9 @@ def test_a_canceled_job_says_that_it_still_runs(page, node):
     node.http("POST", f"/v1/jobs/{job}/cancel?running=true")
     page.goto(f"{node.console}#/jobs/{job}")
     expect(page.get_by_text("its worker has yet to stop it")).to_be_visible()
+    page.goto(f"{node.console}#/jobs?state=canceled")
+    expect(tabs(page)).to_contain_text(["Running 0", "Canceled 1"])
+    listed(page).click()
     send("release", {})
     expect(page.get_by_text("was canceled, and will not run")).to_be_visible()
 
@@ -57,6 +111,15 @@ def test_an_unknown_worker_is_not_shown_as_an_id(page, node):
     page.goto(f"{node.console}#/jobs/{job}")
     expect(fact(page, "State")).to_have_text("running")
     expect(fact(page, "Worker")).to_have_count(0)
+
+
+def test_a_worker_keeps_its_running_job_through_a_restart(page, node):
+    with shop_worker(node):
+        (job,) = enqueue(node, "export_orders", "seconds", [600])
+        until(lambda: states(node, [job]) == ["leased"])
+        restart(node)
+        page.goto(f"{node.console}#/workers")
+        expect(rows(page, "Workers")).to_contain_text(re.compile(r"7 of 8.*shop.export_orders"), timeout=40_000)
 
 
 def test_a_short_history_does_not_pass_for_an_hour(page, node):
@@ -80,13 +143,14 @@ def test_a_schedule_says_that_its_figures_omit_manual_runs(page, node):
     expect(fact(page, "Scheduled runs")).to_have_text("0")
 
 
-def test_a_finding_does_not_count_hung_jobs_as_one(page, node):
-    # The broker reports the oldest lease of a group, always with `messages` 1.
-    finding = {"kind": "old_lease", "topic": "album", "is_task": True, "messages": 1, "age_s": 90}
-    body = {"findings": [finding | {"detail": "it hangs", "remedy": "cancel it"}], "counts": {"old_lease": 1}}
-    page.route("**/v1/findings?*", lambda route: route.fulfill(json=body))
+@pytest.mark.long
+def test_a_finding_counts_the_hung_jobs(page, node):
+    create(node, "album", preset="jobs", lease_ms=HOUR_MS)
+    publish(node, "album", [{"payload": 1}] * 3)
+    consume(node, "album", 3)
     page.goto(f"{node.console}#/overview")
-    expect(page.locator(".findings p").first).to_have_text("Hung job album for 1.5 min")
+    expect(page.locator(".findings p", has_text="Hung job")).to_be_visible(timeout=90_000)
+    expect(page.locator(".findings p", has_text="Hung job")).to_contain_text("album 3 jobs, for")
 
 
 def test_a_producer_is_not_shown_the_last_run_as_the_whole(page, secured):

@@ -130,11 +130,7 @@ function item(finding, { hasShards = false, here }) {
   const subject = topic
     ? [nameLabel(topic), group && !(isTask && group === "default") && ` / ${group}`]
     : hasShards && shard != null && `Shard ${shard}`;
-  // The broker names only the oldest lease, and does not count the others.
-  const extent = [
-    kind !== "old_lease" && messages && plural(messages, isTask ? "job" : "message"),
-    age_s && `for ${duration(age_s * 1000)}`,
-  ];
+  const extent = [messages && plural(messages, isTask ? "job" : "message"), age_s && `for ${duration(age_s * 1000)}`];
   const holder = leaseHolder(worker, member, isTask);
 
   const text = h(
