@@ -223,6 +223,33 @@ def test_running_jobs_and_children_follow_the_options(finder):
     assert (finder.call("cancel_jobs", key="c", running=True), finder.states(running)) == (result(1, 1), ["canceled"])
 
 
+@pytest.mark.parametrize("parent_task", ["bill", "sync"], ids=["parent first", "child first"])
+@pytest.mark.parametrize(("query", "count"), [({"tags": ["a"]}, 2), ({"text": "parent"}, 1)])
+def test_child_of_a_canceled_job_counts_only_if_it_matches(finder, parent_task, query, count):
+    finder.tasks = [parent_task, "mail"]
+    child = {"by": "wait", "options": {"delay": 3600}, "input": {}}
+    finder.call("enqueue", parent_task, {"note": "parent", "child": child}, tags=["a"])
+    finder.call("drain")
+
+    assert finder.call("cancel_jobs", **query) == result(count, count)
+    assert finder.call("count_jobs")["states"] == {"canceled": 2}
+
+
+@pytest.mark.parametrize(("route", "failures"), [("count", 0), ("jobs", 1)])
+def test_cancel_adds_up_if_a_job_starts_meanwhile(finder, route, failures):
+    finder.publish(f"{finder.app}.sync", 2)
+
+    def start_one(own, body, forward):
+        answer = forward(body)
+        if own == route:
+            finder.node.http("GET", f"/v1/topics/{finder.app}.sync/consume?wait=5s")
+        return answer
+
+    finder.intercept(start_one)
+    canceled = finder.call("cancel_jobs", task="sync")
+    assert (canceled["matched"], canceled["changed"], len(canceled["failed"])) == (1 + failures, 1, failures)
+
+
 def test_many_pages_with_progress(finder):
     ids = finder.publish(f"{finder.app}.sync", 450, **TAGGED)
     assert ids_of(finder.seen("jobs", tags=["a"])) == sorted(ids)
@@ -246,7 +273,10 @@ def test_pages_of_a_count_add_up(finder, method):
     finder.intercept(lambda route, body, forward: pages.pop(0)(forward) if route == "count" else forward(body))
 
     count = {"total": 3, "states": {"pending": 3}, "errors": {}, "other_errors": 0}
-    assert finder.call(method, task="sync") == (count if method == "count_jobs" else result(3, 1))
+    if method == "count_jobs":
+        assert finder.call(method, task="sync") == count
+    else:
+        assert finder.call(method, task="sync", dry_run=True) == result(3, 0)
 
 
 def test_retry_leaves_out_jobs_that_die_later_or_again(finder):

@@ -55,7 +55,7 @@ class JobCount:
 
 @dataclass(slots=True)
 class BulkResult:
-    """A match that leaves its state before the search reaches it, as a canceled child does, is only in `matched`."""
+    """In a retry or a purge, a match that leaves its state before the search reaches it is only in `matched`."""
 
     matched: int = 0
     changed: int = 0

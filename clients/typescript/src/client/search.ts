@@ -32,7 +32,7 @@ export interface JobCount {
   otherErrors: number;
 }
 
-/** A match that leaves its state before the search reaches it, as a canceled child does, is only in `matched`. */
+/** In a retry or a purge, a match that leaves its state before the search reaches it is only in `matched`. */
 export interface BulkResult {
   matched: number;
   changed: number;
@@ -116,15 +116,25 @@ export async function changeMatches(action: Action, scope: Scope, options: BulkC
   await report();
 
   const terms = { group: scope.group, ...(action === "cancel" && { running, children }) };
+  const change = async (jobs: { id: string }[]): Promise<void> => {
+    await changeBatch(jobs, (ids) => changeJobs(scope.nodes, action, ids, terms), result);
+    await report();
+  };
+
+  // A cancel lists all of its batches first, because the search would miss a child that one of them cancels.
+  const deferred: { id: string }[][] = [];
   for (const [topic, until_ms] of dryRun ? [] : ends) {
     for await (const { jobs } of search.pages(topic, { until_ms, include_messages: "false" })) {
       if (jobs.length === 0) continue;
       if (!jobs.every(({ id }) => id))
         throw new ForbiddenError(`listing the jobs of ${topic} needs the grant \`read\``);
-      await changeBatch(jobs, (ids) => changeJobs(scope.nodes, action, ids, terms), result);
-      await report();
+      if (action === "cancel") deferred.push(jobs.map(({ id }) => ({ id })));
+      else await change(jobs);
     }
   }
+  if (action === "cancel" && !dryRun) result.matched = deferred.reduce((sum, jobs) => sum + jobs.length, 0);
+  for (const jobs of deferred) await change(jobs);
+
   search.check(result);
   return result;
 }

@@ -20,6 +20,8 @@ function define(name, taskNames) {
     const options = optionsOf(child.options, tasks);
     if (child.by === "follow_up") await tasks.mail.followUp(child.input, options);
     else if (child.by === "start") await step.start("child", tasks.mail, child.input, options);
+    else if (child.by === "wait")
+      await step.wait("result", await step.start("child", tasks.mail, child.input, options));
     else await step.map("children", tasks.mail, [child.input], options);
     if (child.then_fail) throw new Error("no connection");
   }

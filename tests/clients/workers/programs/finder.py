@@ -32,6 +32,8 @@ def define(name, task_names):
                 task.follow_up(**child["input"])
             elif child["by"] == "start":
                 step.start("child", task, **child["input"])
+            elif child["by"] == "wait":
+                step.wait("result", step.start("child", task, **child["input"]))
             else:
                 step.map("children", task, [""], **child["input"])
             if child.get("then_fail"):

@@ -156,6 +156,8 @@ class Change:
 
         self._result = BulkResult()
         self._skipped: list[views.Skipped] = []
+        self._deferred: list[list[str]] = []
+        """A cancel lists all of its batches first, because the search would miss a child that one of them cancels."""
 
     def apply(self, scope: Scope) -> Operation[BulkResult]:
         ends: dict[str, int] = {}
@@ -170,20 +172,27 @@ class Change:
 
         if not self._is_dry_run:
             for topic, until_ms in ends.items():
-                yield from self._change_topic(scope._replace(topics=[topic]), until_ms)
+                yield from self._search_topic(scope._replace(topics=[topic]), until_ms)
+            if self._action == "cancel":
+                self._result.matched = sum(map(len, self._deferred))
+            for ids in self._deferred:
+                yield from self._change_batch(ids, scope.group)
         if self._skipped:
             raise IncompleteSearchError(self._skipped, self._result)
         return self._result
 
-    def _change_topic(self, scope: Scope, until_ms: int) -> Operation[None]:
+    def _search_topic(self, scope: Scope, until_ms: int) -> Operation[None]:
         """`until_ms` leaves out later jobs, and those that die again."""
         pages = pages_of_jobs(scope, self._query | {"until_ms": until_ms}, include_messages=False)
         while not pages.is_done:
             if found := (yield from pages.read()).get("jobs"):
                 if not all("id" in job for job in found):
                     raise ForbiddenError(f"listing the jobs of {scope.topics[0]} needs the grant `read`")
-                yield from self._change_batch([job["id"] for job in found], scope.group)
-                self._report()
+                ids = [job["id"] for job in found]
+                if self._action == "cancel":
+                    self._deferred.append(ids)
+                else:
+                    yield from self._change_batch(ids, scope.group)
         self._skipped += [it for it in pages.skipped if it not in self._skipped]
 
     def _change_batch(self, ids: list[str], group: str | None) -> Operation[None]:
@@ -203,6 +212,7 @@ class Change:
             ids = [it for it in ids if it in again]
         # A job can enter a selected state after the count.
         result.matched = max(result.matched, result.changed + len(result.failed))
+        self._report()
 
     def _report(self) -> None:
         self._on_progress(replace(self._result, failed=self._result.failed.copy()))
