@@ -164,6 +164,14 @@ def test_mistake_is_refused_before_any_request(finder, methods, options, problem
         assert problem in finder.attempt(method, **options).error, method
 
 
+@pytest.mark.parametrize("method", ["jobs", "count_jobs", *CHANGES])
+def test_unknown_option_lists_task_only_for_an_app(finder, method):
+    assert ", task" in finder.attempt(method, tag="a").error
+
+    error = finder.attempt("find_jobs" if method == "jobs" else method, "topic", tag="a").error
+    assert ("unknown" in error, "task" in error) == (True, False)
+
+
 def test_named_app_has_only_its_own_tasks(finder):
     app = finder.app
     own = [f"{app}.sync", f"{app}.not-imported", f"{app}.declared.here"]
@@ -186,8 +194,12 @@ def test_app_without_a_name_has_the_tasks_that_it_defines_or_names(finder):
 
     finder.tasks = []
     assert "import them, or pass `task`" in finder.attempt("jobs", tags=["a"]).error
-    assert "has no task named" in finder.attempt("jobs", task=f"{name}.sync").error
-    assert ids_of(finder.seen("jobs", task=f"{name}-other")) == [ids[1]]
+    assert "has no task named" in finder.attempt("jobs", task=f"{name}.typo").error
+    assert ids_of(finder.seen("jobs", task=[f"{name}-other", f"{name}.sync"])) == sorted(ids[1:])
+
+    declaration = {"app": name, "worker": name, "phase": "start", "tasks": [{"topic": f"{name}.sync"}]}
+    finder.node.http("POST", "/v1/declarations", declaration, CLIENT)
+    assert finder.call("count_jobs", task=f"{name}.sync", tags=["a"])["total"] == 1
 
     finder.tasks = [f"{name}-own", "without-a-topic"]
     assert finder.call("cancel_jobs", tags=["a"]) == result(1, 1)

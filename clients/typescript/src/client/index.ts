@@ -460,7 +460,8 @@ export class Client {
     checkNoOptions(surplus);
     if (!isObject(options)) throw new TypeError(`the options must be an object, not ${kindOf(options)}`);
     const { group, ...others } = options;
-    return [{ nodes: this.#nodes, topics: () => Promise.resolve([topic]), group: withoutNull(group) }, others];
+    const topics = (): Promise<string[]> => Promise.resolve([topic]);
+    return [{ nodes: this.#nodes, topics, group: withoutNull(group), option: "group" }, others];
   }
 
   #send<T>(request: Request): Promise<T> {

@@ -61,16 +61,20 @@ export interface Scope {
   /** It is called once the options have been checked. */
   topics(): Promise<string[]>;
   group: string | undefined;
+  /** The option that the caller has taken out, for the list of valid names in an error. */
+  option: "task" | "group";
   /** Whether a topic that does not exist has no jobs, instead of being an error. */
   mayBeMissing?: boolean;
   /** Whether a condition of the user's has chosen the topics. */
   isNarrowed?: boolean;
 }
 
+type AnyOptions = BulkCancelOptions & Partial<Record<Scope["option"], unknown>>;
+
 export type Action = "retry" | "cancel" | "purge";
 
 export async function* findJobs(scope: Scope, query: JobQuery): AsyncGenerator<Job, void> {
-  checkNames(query, CONDITIONS);
+  checkNames<AnyOptions>(query, [...CONDITIONS, scope.option]);
   const search = new Search(scope, encodeQuery(query));
   for (const topic of await scope.topics()) {
     for await (const { jobs } of search.pages(topic, { include_messages: "true" })) yield* jobs;
@@ -79,7 +83,7 @@ export async function* findJobs(scope: Scope, query: JobQuery): AsyncGenerator<J
 }
 
 export async function countJobs(scope: Scope, query: JobQuery): Promise<JobCount> {
-  checkNames(query, CONDITIONS);
+  checkNames<AnyOptions>(query, [...CONDITIONS, scope.option]);
   const search = new Search(scope, encodeQuery(query));
   const result: JobCount = { total: 0, states: {}, errors: {}, otherErrors: 0 };
   const errors = new Map<string, number>();
@@ -140,9 +144,9 @@ export async function changeMatches(action: Action, scope: Scope, options: BulkC
 }
 
 /** Checks the options of a change, and adds the states that it implies. */
-function parametersOf({ isNarrowed }: Scope, action: Action, options: BulkCancelOptions): Parameters {
+function parametersOf({ isNarrowed, option }: Scope, action: Action, options: BulkCancelOptions): Parameters {
   const flags = action === "cancel" ? (["running", "children"] as const) : [];
-  checkNames(options, [...CONDITIONS, "all", "dryRun", "onProgress", ...flags]);
+  checkNames<AnyOptions>(options, [...CONDITIONS, option, "all", "dryRun", "onProgress", ...flags]);
   const { all, dryRun, onProgress, running, children, ...query } = options;
   for (const [name, value] of Object.entries({ all, dryRun, running, children })) checkFlag(name, value);
   if (onProgress && typeof onProgress !== "function") throw new TypeError("onProgress must be a function");

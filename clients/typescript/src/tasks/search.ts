@@ -13,7 +13,7 @@ import type { Registry } from "./registry.js";
 type TaskOrName = string | { readonly name: string; enqueueMany: unknown };
 
 export interface TaskCondition {
-  /** Tasks, or their names with or without that of the app. */
+  /** Tasks, or their names with or without that of the app. An app without a name takes any task's full name. */
   task?: TaskOrName | readonly TaskOrName[];
 }
 
@@ -35,7 +35,7 @@ export function scopeOf<T extends TaskCondition>(
     const names = isNarrowed ? await chosenTasks(nodes, registry, [task].flat()) : await allTasks(nodes, registry);
     return [...new Set(names)].sort();
   };
-  return [{ nodes, topics, group: GROUP, mayBeMissing: true, isNarrowed }, others];
+  return [{ nodes, topics, group: GROUP, option: "task", mayBeMissing: true, isNarrowed }, others];
 }
 
 /** Without a name, only the code says which tasks are the app's. */
@@ -65,7 +65,7 @@ async function chosenTasks(nodes: Nodes, registry: Registry, given: unknown[]): 
   return topics;
 }
 
-/** A prefix is not enough, because `shop.eu.mail` can belong to the app `shop.eu`. */
+/** All, for an app without a name. Otherwise a prefix is not enough: `shop.eu.mail` can belong to `shop.eu`. */
 async function tasksInBroker(nodes: Nodes, registry: Registry): Promise<string[]> {
   const prefix = registry.topicOf("");
   const own = [];
@@ -73,7 +73,8 @@ async function tasksInBroker(nodes: Nodes, registry: Registry): Promise<string[]
     const query = { search: prefix || undefined, offset, limit: PAGE_SIZE };
     const page = await send<TaskPage>(nodes, { method: "GET", path: "/tasks", query });
     for (const { name, app } of page.tasks) {
-      if (name.startsWith(prefix) && (app ? app === registry.name : !name.includes(".", prefix.length))) own.push(name);
+      const isOwn = app ? app === registry.name : !name.includes(".", prefix.length);
+      if (registry.name === undefined || (name.startsWith(prefix) && isOwn)) own.push(name);
     }
     if (offset + PAGE_SIZE >= page.total) return own;
   }

@@ -3,7 +3,7 @@
 import inspect
 import math
 from collections import Counter, deque
-from collections.abc import Mapping, Sequence
+from collections.abc import Mapping, Sequence, Set
 from dataclasses import replace
 from datetime import datetime
 from typing import Any, Literal, NamedTuple, Unpack, get_args
@@ -23,6 +23,7 @@ _PAGE_SIZE = 200
 _PAUSES = (0.1, 0.2, 0.4, 0.8)
 """Between the rounds of a batch in which every job was refused for now. After the last, the jobs have failed."""
 _WAITING = ("pending", "delayed", "retrying", "unreadable")
+_CONDITIONS = JobQuery.__optional_keys__
 
 
 class Scope(NamedTuple):
@@ -124,12 +125,9 @@ def count(scope: Scope, query: Mapping[str, object]) -> Operation[JobCount]:
 
 
 class Change:
-    """One change of all matches. It checks its options before any request.
+    """One change of all matches. It checks its options before any request. `conditions` is as for `encode_query`."""
 
-    With `is_narrowed`, the caller has chosen the topics by a condition of the user's.
-    """
-
-    def __init__(self, action: Action, options: Mapping[str, Any], *, is_narrowed: bool = False) -> None:
+    def __init__(self, action: Action, options: Mapping[str, Any], conditions: Set[str] = _CONDITIONS) -> None:
         query = dict(options)
         is_all = _pop_flag(query, "all")
         self._action = action
@@ -147,8 +145,8 @@ class Change:
             self._flags = {"running": running or None, "children": children}
             allowed = (*_WAITING, "running") if running else _WAITING
 
-        self._query = {"state": ",".join(allowed)} | encode_query(query)
-        if not (query or is_all or is_narrowed):
+        self._query = {"state": ",".join(allowed)} | encode_query(query, conditions)
+        if not (query or is_all):
             raise TypeError(f"{action}_jobs needs a condition, or `all=True` to {action} every job")
         if wrong := next((it for it in self._query["state"].split(",") if it not in allowed), None):
             remedy = "; pass `running=True`" if (action, wrong) == ("cancel", "running") else ""
@@ -218,12 +216,12 @@ class Change:
         self._on_progress(replace(self._result, failed=self._result.failed.copy()))
 
 
-def encode_query(query: Mapping[str, object]) -> dict[str, Any]:
-    """The parameters of a `JobQuery`."""
+def encode_query(query: Mapping[str, object], conditions: Set[str] = _CONDITIONS) -> dict[str, Any]:
+    """The parameters of a `JobQuery`. An app's `conditions` also have `task`, which selects topics instead."""
     encoded: dict[str, Any] = {}
     for name, value in query.items():
-        if name not in JobQuery.__optional_keys__:
-            known = ", ".join(sorted(JobQuery.__optional_keys__))
+        if name not in conditions:
+            known = ", ".join(sorted(conditions))
             raise TypeError(f"unknown option {name!r}; the conditions are {known}")
         # In a text, white space matches nearly every job.
         is_blank = name in ("text", "error") and isinstance(value, str) and value.isspace()
@@ -231,6 +229,8 @@ def encode_query(query: Mapping[str, object]) -> dict[str, Any]:
             raise ValueError(f"{name} is empty; omit it to select jobs without that condition")
 
         match name:
+            case "task":
+                pass
             case "state":
                 encoded["state"] = _encode_states(value)
             case "tags":

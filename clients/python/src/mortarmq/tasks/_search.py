@@ -18,7 +18,7 @@ _PAGE_SIZE = 1000
 
 class AppJobQuery(JobQuery, total=False):
     task: _Task | Sequence[_Task]
-    """Tasks, or their names with or without that of the app."""
+    """Tasks, or their names with or without that of the app. An app without a name takes any task's full name."""
 
 
 class AppBulkOptions(AppJobQuery, BulkOptions): ...
@@ -28,7 +28,7 @@ class AppBulkCancelOptions(AppJobQuery, BulkCancelOptions): ...
 
 
 def find(registry: Registry, query: Mapping[str, Any]) -> Operation[search.Pages]:
-    encoded = search.encode_query(_without_task(query))
+    encoded = search.encode_query(query, AppJobQuery.__optional_keys__)
     return search.pages_of_jobs((yield from _scope(registry, query)), encoded, include_messages=True)
 
 
@@ -38,17 +38,13 @@ def found(registry: Registry, view: Any) -> Operation[ListedJob[Any]]:
 
 
 def count(registry: Registry, query: Mapping[str, Any]) -> Operation[JobCount]:
-    encoded = search.encode_query(_without_task(query))
+    encoded = search.encode_query(query, AppJobQuery.__optional_keys__)
     return (yield from search.count((yield from _scope(registry, query)), encoded))
 
 
 def change(registry: Registry, action: search.Action, options: Mapping[str, Any]) -> Operation[BulkResult]:
-    checked = search.Change(action, _without_task(options), is_narrowed="task" in options)
+    checked = search.Change(action, options, AppJobQuery.__optional_keys__)
     return (yield from checked.apply((yield from _scope(registry, options))))
-
-
-def _without_task(options: Mapping[str, Any]) -> dict[str, Any]:
-    return {name: value for name, value in options.items() if name != "task"}
 
 
 def _scope(registry: Registry, query: Mapping[str, Any]) -> Operation[search.Scope]:
@@ -66,9 +62,6 @@ def _scope(registry: Registry, query: Mapping[str, Any]) -> Operation[search.Sco
 
 
 def _chosen_tasks(registry: Registry, given: object) -> Operation[set[str]]:
-    if given in (None, "", [], ()):
-        raise ValueError("task is empty; omit it to select jobs without that condition")
-
     own, topics = set(registry.definitions), set()
     for task in given if isinstance(given, list | tuple) else [given]:
         if isinstance(task, Enqueuer):
@@ -87,7 +80,7 @@ def _chosen_tasks(registry: Registry, given: object) -> Operation[set[str]]:
 
 
 def _tasks_in_broker(registry: Registry) -> Operation[set[str]]:
-    """A prefix is not enough, because `shop.eu.mail` can belong to the app `shop.eu`."""
+    """All, for an app without a name. Otherwise a prefix is not enough: `shop.eu.mail` can belong to `shop.eu`."""
     prefix = f"{registry.name}." if registry.name else ""
     own, offset = set(), 0
     while True:
@@ -95,7 +88,8 @@ def _tasks_in_broker(registry: Registry) -> Operation[set[str]]:
         page = yield Request("GET", "/tasks", query, expected_field="tasks")
         for task in page["tasks"]:
             name, app = task["name"], task["app"]
-            if name.startswith(prefix) and (app == registry.declared_name if app else "." not in name[len(prefix) :]):
+            is_own = app == registry.declared_name if app else "." not in name[len(prefix) :]
+            if not registry.declared_name or (name.startswith(prefix) and is_own):
                 own.add(name)
         if (offset := offset + _PAGE_SIZE) >= page["total"]:
             return own
