@@ -6,7 +6,7 @@ import subprocess
 import sys
 import uuid
 from collections.abc import Iterable, Iterator
-from contextlib import contextmanager
+from contextlib import AbstractContextManager, contextmanager
 from pathlib import Path
 from typing import Any
 from urllib.parse import quote, urlencode
@@ -41,20 +41,25 @@ def amqp_channel(node: Node, vhost: str = "/") -> Iterator[BlockingChannel]:
         yield channel
 
 
-@contextmanager
-def shop_worker(node: Node, *, has_bug: bool = False) -> Iterator[None]:
+def shop_worker(node: Node, *, has_bug: bool = False) -> AbstractContextManager[None]:
     """Runs a Python worker with the tasks of `shop.py`."""
     here = Path(__file__).parent
     variables = os.environ | {"PYTHONPATH": str(here.parents[1] / "clients/python/src"), "MORTARMQ_URL": node.url}
     variables |= {"MORTARMQ_TOKEN": token("admin")} if "tokens" in node.config else {}
     variables |= {"SHOP_BUG": "1"} if has_bug else {}
     command = [sys.executable, "-m", "mortarmq", "worker", "shop:app", "--grace", "1"]
+    return running_worker(node, command, here, variables)
+
+
+@contextmanager
+def running_worker(node: Node, command: list[str], directory: Path, variables: dict[str, str]) -> Iterator[None]:
+    """Runs a task worker's command, and waits until the broker lists it."""
 
     def is_listed(pid: int) -> bool:
         return any(worker["pid"] == pid for worker in node.http("GET", "/v1/workers").json()["workers"])
 
     with (node.directory / "worker.log").open("ab") as log:
-        worker = subprocess.Popen(command, cwd=here, env=variables, stderr=log)
+        worker = subprocess.Popen(command, cwd=directory, env=variables, stderr=log)
     with worker:
         try:
             until(lambda: is_listed(worker.pid), timeout_s=60)

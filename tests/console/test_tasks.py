@@ -1,13 +1,28 @@
 """Tasks, workers and the jobs of all tasks."""
 
+import os
 import re
+import subprocess
 import time
 from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
 
 import pytest
 from playwright.sync_api import expect
 
-from browser import MARKUP, consume, create, declare, enqueue, finish, publish, reject, settle, shop_worker
+from browser import (
+    MARKUP,
+    consume,
+    create,
+    declare,
+    enqueue,
+    finish,
+    publish,
+    reject,
+    running_worker,
+    settle,
+    shop_worker,
+)
 from harness import until
 from harness.nodes import Node, running, token, token_entry
 from test_access import enter
@@ -17,6 +32,19 @@ from test_job_lists import listed, tabs
 from test_jobs import DELAYED, HOUR_MS, block, press
 from test_steps import headline, rows, start_parent, states
 from test_topics import fact
+
+TYPESCRIPT_APP = """
+import { App } from "mortarmq/tasks";
+
+export const app = new App({ name: "billing" });
+const charge = app.task("charge", { maxAttempts: 1 }, ({ order }) => {
+  throw new RangeError(`no currency for order ${order}`);
+});
+
+if (import.meta.main) {
+  for (const order of [17, 18]) console.log((await charge.enqueue({ order }, { tags: [`order:${order}`] })).id);
+}
+"""
 
 
 def counts(node, task):
@@ -128,6 +156,25 @@ def test_a_worker_is_listed_with_its_slots_and_jobs(page, node):
         fact(page, "Worker").get_by_role("link").click()
         expect(rows(page, "Workers")).to_have_count(1)
         expect(rows(page, "Workers")).to_contain_text("App shop")
+
+
+def test_a_typescript_worker_is_listed_and_its_jobs_are_found_by_tag_and_error(page, node, tmp_path):
+    client = Path(__file__).parents[2] / "clients/typescript"
+    (tmp_path / "app.mjs").write_text(TYPESCRIPT_APP)
+    (tmp_path / "node_modules").mkdir()
+    (tmp_path / "node_modules/mortarmq").symlink_to(client)
+    variables = os.environ | {"MORTARMQ_URL": node.url}
+
+    with running_worker(node, ["node", str(client / "dist/command/main.js"), "app.mjs"], tmp_path, variables):
+        job, _ = subprocess.check_output(["node", "app.mjs"], cwd=tmp_path, env=variables, text=True).split()
+        until(lambda: counts(node, "billing.charge")["dead"] == 2)
+        page.goto(f"{node.console}#/workers")
+        expect(rows(page, "Workers")).to_contain_text(re.compile(r"App billing.*billing\.charge.*8 of 8"))
+
+    page.goto(f"{node.console}#/jobs?state=dead")
+    expect(rows(page, "Errors")).to_contain_text(["2RangeError: no currency for order #"])
+    enter(page, "Find by id, tag, key or argument", "order:17")
+    expect(page.locator("td.job code")).to_have_text([job])
 
 
 def test_a_producer_sees_only_its_tasks_and_neither_errors_nor_workers(page, tmp_path):
