@@ -100,7 +100,7 @@ def test_publish_and_incoming_bindings(page, node):
     expect(page.locator("dialog .notice.bad")).to_be_visible()
     page.get_by_label("Routing key").fill(MARKUP)
     page.keyboard.press("Enter")
-    expect(page.get_by_text("Stored in 2 topics.")).to_be_visible()
+    expect(page.get_by_text("Stored in 2 topics: orders, audit.")).to_be_visible()
     assert node.balance("audit") == {"produced": 1, "depth": 1}
 
     page.goto(f"{node.console}#/topics/orders")

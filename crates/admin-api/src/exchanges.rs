@@ -211,6 +211,9 @@ pub enum MatchMode {
 pub struct Routed {
     /// The number of topics that stored the message.
     pub copies: u32,
+    /// Those among the first 100 of them on which the caller has a grant, unless the result is that of an earlier request.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub stored_in: Vec<String>,
     /// Whether this is the result of an earlier request.
     pub deduplicated: bool,
     /// With `partial`, the number of topics that refused the message, if any did.

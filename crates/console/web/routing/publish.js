@@ -23,8 +23,9 @@ export function routeDialog({ name, type }) {
   const route = withIdempotencyKey(send);
 
   const submit = async () => {
-    const { copies } = await route({ routing_key: routingKey.value, message: message.read() });
-    return `Stored in ${plural(copies, "topic")}.`;
+    const { copies, stored_in = [] } = await route({ routing_key: routingKey.value, message: message.read() });
+    const names = [...stored_in.map(nameText), ...(stored_in.length < copies ? ["…"] : [])].join(", ");
+    return `Stored in ${plural(copies, "topic")}${stored_in.length > 0 ? `: ${names}` : ""}.`;
   };
   openDialog(`Publish to ${nameText(name)}`, form(fields, [closeButton("Close"), submitButton("Publish")], submit));
 }

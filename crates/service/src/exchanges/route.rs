@@ -63,7 +63,7 @@ impl Queue {
         run.add_route(&route).map_err(refused)?;
 
         let reply = self.call(Call::Publish(run.take().expect("one route was added")), Outcome::Unknown).await;
-        let CallResponse::Routed(Routed { result, deduplicated, refused_by }) = reply.result? else {
+        let CallResponse::Routed(Routed { result, deduplicated, refused_by, mut stored_in }) = reply.result? else {
             return Err(unexpected_response());
         };
         let refused_copies = match result {
@@ -71,7 +71,11 @@ impl Queue {
             RouteResult::Partial { refused, .. } => Some(refused),
             RouteResult::QueueFull { topic } => return Err(self.queue_full(topic, &refused_by)),
         };
-        Ok((reply.position, view::Routed { copies: result.copies(), deduplicated, refused_copies, refused_by }))
+        stored_in.retain(|topic| caller.rights.may_see(topic));
+        Ok((
+            reply.position,
+            view::Routed { copies: result.copies(), stored_in, deduplicated, refused_copies, refused_by },
+        ))
     }
 
     fn queue_full(&self, topic: TopicIncarnation, refused_by: &[String]) -> Failure {

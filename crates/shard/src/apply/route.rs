@@ -43,12 +43,15 @@ pub(super) fn apply(state: &mut State, route: Route, effects: &mut Vec<Effect>) 
 
 fn store_new(state: &mut State, route: Route, effects: &mut Vec<Effect>) -> Result<Routed, Refusal> {
     let plan = Planner::new(state).plan_publish(&route).inspect_err(|_| count_rejected(state, &route))?;
-    let Some(cause) = plan.first_refusal() else { return Ok(store(state, route, plan, effects)) };
-
     let is_session = route.unresolved.is_some();
+    let stored_in = if is_session { Vec::new() } else { plan.stored_in(state) };
+    let Some(cause) = plan.first_refusal() else {
+        return Ok(Routed { stored_in, ..store(state, route, plan, effects) });
+    };
+
     let refused_by = if is_session { Vec::new() } else { plan.refused_by(state) };
     if is_partial(state, &route, &plan) {
-        return Ok(Routed { refused_by, ..store(state, route, plan, effects) });
+        return Ok(Routed { refused_by, stored_in, ..store(state, route, plan, effects) });
     }
 
     count_rejected(state, &route);

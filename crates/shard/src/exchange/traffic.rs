@@ -29,6 +29,9 @@ pub struct Routed {
     /// The first topics that refused the message. They are not remembered for a repeat, and a session is not told.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub refused_by: Vec<String>,
+    /// The first topics that stored the message, on the same terms.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub stored_in: Vec<String>,
 }
 
 /// The fate of a routed message.
@@ -94,13 +97,13 @@ impl Routed {
     /// The response to a first attempt.
     #[must_use]
     pub const fn first(result: RouteResult) -> Self {
-        Self { result, deduplicated: false, refused_by: Vec::new() }
+        Self { result, deduplicated: false, refused_by: Vec::new(), stored_in: Vec::new() }
     }
 
     /// The response to a repeat.
     #[must_use]
     pub const fn repeat(result: RouteResult) -> Self {
-        Self { result, deduplicated: true, refused_by: Vec::new() }
+        Self { result, deduplicated: true, refused_by: Vec::new(), stored_in: Vec::new() }
     }
 }
 

@@ -72,6 +72,7 @@ fn p2_partial_publish_passes_a_full_topic() {
 
     let routed = post(api, "route", json!({"partial": true, "message": {"payload": 1}})).expect(202).json();
     assert_fields(&routed, json!({"copies": 1, "refused_copies": 2, "refused_by": ["full", "stuck"]}));
+    assert_eq!(routed["stored_in"].as_array().map(Vec::len), Some(1));
     assert_eq!(healthy.stored(), 4);
     assert_fields(&api.get(EVENTS).json(), json!({"routed": 4, "rejected": 4, "refused_copies": 16}));
 }

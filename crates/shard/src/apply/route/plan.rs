@@ -51,9 +51,14 @@ impl Plan {
         self.refusals.iter().min_by_key(|(_, refusal)| lacks_room(refusal))
     }
 
+    /// The names of the first topics that get a copy.
+    pub(super) fn stored_in(&self, state: &State) -> Vec<String> {
+        self.targets.iter().take(TOPICS_NAMED_MAX).map(|id| state.topics[id].name.clone()).collect()
+    }
+
     /// The names of the first topics that refuse a copy, from apply version 4 on.
     pub(super) fn refused_by(&self, state: &State) -> Vec<String> {
-        let most = if state.has(Rule::RefusalsNameTargets) { REFUSALS_NAMED_MAX } else { 0 };
+        let most = if state.has(Rule::RefusalsNameTargets) { TOPICS_NAMED_MAX } else { 0 };
         self.refusals.iter().take(most).map(|(id, _)| state.topics[id].name.clone()).collect()
     }
 }
@@ -224,4 +229,4 @@ pub(super) fn delay_ms(state: &State, entry: Option<&Exchange>, route: &Route) -
 }
 
 /// The most topics that a response names.
-const REFUSALS_NAMED_MAX: usize = 100;
+const TOPICS_NAMED_MAX: usize = 100;

@@ -40,7 +40,11 @@ impl Bench {
 
     fn send_route(&mut self, route: NewRoute<'_>) -> Outcome {
         let mut applied = self.run(&[Command::Route(Route::new(&route).unwrap())]);
-        let outcome = applied.outcomes.remove(0);
+        let mut outcome = applied.outcomes.remove(0);
+        // The model checks the names.
+        if let Outcome::Routed(routed) = &mut outcome {
+            routed.stored_in.clear();
+        }
 
         let copies = match outcome {
             Outcome::Routed(Routed { result, deduplicated: false, .. }) => result.copies(),

@@ -163,7 +163,9 @@ impl Model {
         let copies = targets.len() as u32;
         self.reach(["unroutable", "one copy", "several copies"][targets.len().min(2)]);
         let result = if copies == 0 { RouteResult::Unroutable } else { RouteResult::Stored { copies } };
-        seen.expect(&Outcome::Routed(Routed::first(result)))
+        let named = if route.unresolved.is_some() { 0 } else { targets.len() };
+        let stored_in = targets.iter().take(named).map(|id| self.topics[id].name.clone()).collect();
+        seen.expect(&Outcome::Routed(Routed { stored_in, ..Routed::first(result) }))
     }
 
     fn copy_refusal(&self, id: TopicIncarnation, route: &Route) -> Option<Refusal> {
