@@ -98,8 +98,10 @@ def test_a_canceled_job_says_that_it_still_runs(page, node):
     node.http("POST", f"/v1/jobs/{job}/cancel?running=true")
     page.goto(f"{node.console}#/jobs/{job}")
     expect(page.get_by_text("its worker has yet to stop it")).to_be_visible()
-    page.goto(f"{node.console}#/jobs?state=canceled")
-    expect(tabs(page)).to_contain_text(["Running 0", "Canceled 1"])
+    topic = node.http("GET", f"/v1/jobs/{job}").json()["topic"]
+    for jobs in (f"topics/{topic}/jobs", "jobs"):
+        page.goto(f"{node.console}#/{jobs}?state=canceled")
+        expect(tabs(page)).to_contain_text(["Running 0", "Canceled 1"])
     listed(page).click()
     send("release", {})
     expect(page.get_by_text("was canceled, and will not run")).to_be_visible()

@@ -150,6 +150,9 @@ pub struct GroupStats {
     pub full: bool,
     /// Messages under an active lease.
     pub in_flight: u64,
+    /// Those among them that were canceled, and whose consumers have yet to stop. Absent if 0.
+    #[serde(default, skip_serializing_if = "crate::summary::is_zero")]
+    pub stopping: u64,
     /// Retries that are backing off, and delayed messages that are not due.
     pub scheduled: u64,
     /// The retries among those. Absent if 0.

@@ -19,16 +19,16 @@ export const jobsUrl = (topic, group, state, filter) =>
 
 /** @type {(reader: Reader, topic: string, group: GroupView) => Promise<Counts>} */
 export async function countJobs(reader, topic, group) {
-  const { depth, in_flight, scheduled, unreadable, retrying = 0, delivered, dropped } = group;
+  const { depth, in_flight, scheduled, unreadable, retrying = 0, stopping = 0, delivered, dropped } = group;
   const { canceled = 0 } = group.dropped_by;
   const { dead, purged, bounds } = await countDead(reader, topic, group);
   return {
     pending: Math.max(depth - in_flight - scheduled - unreadable, 0),
     delayed: scheduled - retrying,
     retrying,
-    running: in_flight,
+    running: in_flight - stopping,
     done: delivered,
-    canceled,
+    canceled: canceled + stopping,
     dropped: dropped - canceled + purged,
     dead,
     bounds,

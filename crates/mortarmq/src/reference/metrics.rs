@@ -78,6 +78,7 @@ fn stats() -> StatsView {
         group: "g".to_owned(),
         produced: 1,
         requeued: 0,
+        stopping: 0,
         before_start: 0,
         delivered: 0,
         dropped: 0,

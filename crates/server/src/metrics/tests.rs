@@ -18,6 +18,7 @@ fn group(name: &str, counters: [u64; 4], dropped_by: &[(&'static str, u64)]) -> 
         group: name.to_owned(),
         produced,
         requeued: 0,
+        stopping: 0,
         before_start: 0,
         delivered,
         dropped: dropped_by.iter().map(|(_, count)| count).sum(),

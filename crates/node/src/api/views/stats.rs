@@ -98,6 +98,7 @@ pub(crate) fn group_stats(state: &State, group: &Group, now: ClusterTime) -> Gro
             .partitions_of(topic)
             .map(|(partition, found)| partition.scheduled() + found.delayed_at(partition, state.now(topic).delay))
             .sum(),
+        stopping: group.partitions.made().map(|(_, partition)| partition.canceled_leases()).sum(),
         retrying: group.partitions.made().map(|(_, partition)| partition.scheduled()).sum(),
         unreadable: group.partitions.made().map(|(_, partition)| partition.unreadable()).sum(),
         // The state has no clock and no connections, so the caller fills these in.

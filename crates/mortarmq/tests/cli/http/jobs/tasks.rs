@@ -131,6 +131,7 @@ fn canceled_job_that_still_runs_has_one_state() {
     mail.post("/jobs/0/0/cancel?running=true", "").expect(200);
 
     assert_fields(&api.get("/v1/tasks/mail").json()["jobs"], json!({"running": 0, "canceled": 1}));
+    assert_fields(&mail.get("/groups/default").json(), json!({"in_flight": 1, "stopping": 1}));
     assert_eq!(all_jobs(&api, "state=canceled"), ["mail canceled"]);
 }
 
