@@ -200,6 +200,13 @@ pub(crate) fn unless_pipe_closed(printed: Result<(), Failure>) -> Result<(), Fai
 /// The known name closest to a mistyped one, if any is close enough.
 pub(crate) fn nearest<'a>(name: &str, known: &'a [String]) -> Option<&'a str> {
     let lower = name.to_lowercase();
+    // A task's topic starts with the name of its app.
+    if let Some(task) =
+        known.iter().find(|candidate| candidate.strip_suffix(name).is_some_and(|app| app.ends_with('.')))
+    {
+        return Some(task);
+    }
+
     let distance = |candidate: &str| strsim::damerau_levenshtein(&lower, &candidate.to_lowercase());
     // Allow a third of the characters to differ; a more distant suggestion would mislead.
     let limit = (name.chars().count() / 3).max(1);

@@ -285,7 +285,7 @@ registry! {
     JobConflict = 0x001F
         [StaysOpen, Refused, RetryIsVain, Client] JOB_CONFLICT:
         "the job is leased or settled, so it cannot be canceled or rescheduled; or an idempotency key is that of another message",
-        "see its state with mortarmq jobs status; or use another key";
+        "see its state with mortarmq jobs status; for a publish, use another key";
     StaleGeneration = 0x0020
         [StaysOpen, Refused, RetryHelps, Client] STALE_GENERATION:
         "the group's partition assignment has changed",

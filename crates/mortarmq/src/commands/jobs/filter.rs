@@ -126,7 +126,8 @@ impl Filter<'_> {
         query.extend(self.tasks.iter().map(|task| ("task", task.as_str())));
 
         let Some((topic, group)) = self.topic else {
-            return admin.get(Route { path: &[&["v1"], route].concat(), query: &query });
+            let route = Route { path: &[&["v1"], route].concat(), query: &query };
+            return if let [task] = self.tasks { admin.get_of_topic(task, route) } else { admin.get(route) };
         };
         query.push(("group", group));
         admin.get_of_topic(topic, Route { path: &[&["v1", "topics", topic], route].concat(), query: &query })

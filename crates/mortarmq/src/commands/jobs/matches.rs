@@ -81,7 +81,10 @@ pub(super) fn change_all(args: &Args, filter: Filter<'_>, change: &Change) -> Re
         let filter = Filter { criteria: JobCriteria { until_ms: count.newest_at_ms, ..filter.criteria }, ..filter };
         let progress = Progress::of("jobs", Some(count.count));
         tally.change_pages(&admin, &filter, change, &progress).inspect_err(|_| {
-            warn(format_args!("{} jobs were changed before the error, which is not undone", grouped(tally.changed)));
+            warn(format_args!(
+                "at least {} jobs were changed before the error, and perhaps more",
+                grouped(tally.changed)
+            ));
         })?;
     }
 
