@@ -60,6 +60,9 @@ impl Admin {
     pub(crate) fn note_event(&mut self, base: &Base, effect: &LedgerEffect) {
         self.waiters.note_event(effect);
         self.tasks.note_event(base.state(), effect);
+        for search in self.searches.values_mut() {
+            search.note_event(base.state(), effect);
+        }
         if base.is_leader() {
             self.recent_events.add(effect);
         }

@@ -25,20 +25,27 @@ impl ErrorLine {
     }
 }
 
-/// The lines of an error without the frames of its stack trace, which are indented.
+/// The lines of an error without the frames of its stack trace, which are indented. Python puts those of a group behind a bar.
 pub(super) fn message_lines(error: &str) -> impl Iterator<Item = &str> {
-    error.trim_start().lines().filter(|line| line.starts_with(|first: char| !first.is_whitespace()))
+    let lines = error.trim_start().lines().map(|line| line.trim_start().strip_prefix("| ").unwrap_or(line));
+    lines.filter(|line| line.starts_with(|first: char| !first.is_whitespace()))
 }
 
-/// The first line. Python puts the exception last, after those that have caused it.
+/// The first line, unless that says nothing of the cause.
 fn headline(error: &str) -> &str {
+    let is_wrapper = |line: &str| WRAPPERS.iter().any(|wrapper| line.starts_with(wrapper));
     let first = message_lines(error).next().unwrap_or_default();
-    if !first.starts_with(TRACEBACK) {
-        return first;
-    }
 
-    let last_traceback = &error[error.rfind(TRACEBACK).expect("the first line has it")..];
-    message_lines(last_traceback).nth(1).unwrap_or(first)
+    let cause = if first.starts_with(TRACEBACK) {
+        // Python puts the exception last, after those that have caused it.
+        message_lines(&error[error.rfind(TRACEBACK).expect("the first line has it")..]).nth(1)
+    } else if is_wrapper(first) {
+        let mut inner = message_lines(error).map(|line| line.trim_start_matches("Caused by: "));
+        inner.find(|line| !is_wrapper(line) && !line.starts_with(TRACEBACK) && *line != "[...]")
+    } else {
+        None
+    };
+    cause.unwrap_or(first)
 }
 
 fn without_variables(line: &str) -> String {
@@ -93,6 +100,15 @@ fn is_status(words: &[&str], index: usize) -> bool {
 }
 
 const TRACEBACK: &str = "Traceback (most recent call last)";
+/// The errors of Python and JavaScript that only hold others.
+const WRAPPERS: [&str; 6] = [
+    "ExceptionGroup:",
+    "BaseExceptionGroup:",
+    "+ Exception Group",
+    "AggregateError",
+    "SuppressedError",
+    "TypeError: fetch failed",
+];
 const LINE_BYTES_MAX: usize = 256;
 const GROUP_BYTES_MAX: usize = 200;
 /// A code can be any short word, such as a SQLSTATE.
@@ -173,6 +189,26 @@ mod tests {
 
         let ErrorLine { text, group } = ErrorLine::of(&chained);
         assert_eq!((text.as_str(), group.as_str()), ("ValueError: order 7", "ValueError: order #"));
+    }
+
+    #[test]
+    fn wrapper_is_named_by_its_first_part() {
+        let python = "ExceptionGroup: unhandled errors (1 sub-exception)
+  + Exception Group Traceback (most recent call last):
+  |   File \"a.py\", line 3
+  | ExceptionGroup: unhandled errors (1 sub-exception)
+  +-+---------------- 1 ----------------
+    | Traceback (most recent call last):
+    |   File \"a.py\", line 9
+    | Error: HTTP 503
+    +------------------------------------";
+        let plain = python.split_once('\n').unwrap().1;
+        let node = "TypeError: fetch failed\n    at send\nCaused by: AggregateError: \nCaused by: Error: HTTP 503";
+
+        for error in [python, plain, node] {
+            assert_eq!(ErrorLine::of(error).text, "Error: HTTP 503");
+        }
+        assert_eq!(ErrorLine::of("AggregateError: none").text, "AggregateError: none");
     }
 
     #[test]

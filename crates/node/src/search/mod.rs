@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 
 use mortarmq_admin_api::JobCriteria;
 use mortarmq_shard::dead_letter::ERROR_MAX_BYTES;
-use mortarmq_shard::ledger::{DeathDetail, LedgerKind};
+use mortarmq_shard::ledger::{DeathDetail, LedgerEvent, LedgerKind};
 use mortarmq_shard::names::source_name;
 use mortarmq_storage::{SegmentReader, StoredRecord};
 use mortarmq_types::{GroupId, Partition, Seq, TopicIncarnation, WallTime};
@@ -29,14 +29,22 @@ pub(crate) struct Hit {
     pub(crate) job: (Seq, GroupId),
     pub(crate) stored_at: WallTime,
     pub(crate) bytes: usize,
-    /// The event that has settled the job, and the dead letter that it has made, if its history was read.
-    pub(crate) end: Option<(LedgerKind, Option<Seq>)>,
+    /// How the job has ended, if its history was read.
+    pub(crate) end: Option<End>,
     /// The job's last error, if it was read.
     error: Option<String>,
     /// The line and the group of that error, if the search counts them.
     pub(crate) error_line: Option<ErrorLine>,
     /// Why it is unknown whether the record meets the criteria.
     pub(crate) doubt: Option<&'static str>,
+}
+
+/// The kind of event that has settled a job, and the dead letter that it has made in the job's own topic.
+pub(crate) type End = (LedgerKind, Option<Seq>);
+
+pub(crate) fn end_of(event: &LedgerEvent) -> End {
+    let death = if let LedgerKind::Dead(_) = event.kind { DeathDetail::decode(&event.detail) } else { None };
+    (event.kind, death.filter(|death| source_name(death.topic).is_some()).map(|death| death.seq))
 }
 
 /// Those of some dead letters that meet the criteria of a redrive or purge. One that cannot be read does not.
@@ -105,10 +113,7 @@ impl Hit {
     }
 
     fn add_outcome(&mut self, outcome: Outcome) {
-        self.end = outcome.end.as_ref().map(|end| {
-            let death = DeathDetail::decode(&end.detail).filter(|_| matches!(end.kind, LedgerKind::Dead(_)));
-            (end.kind, death.filter(|death| source_name(death.topic).is_some()).map(|death| death.seq))
-        });
+        self.end = outcome.end.as_ref().map(end_of);
 
         // The history of an old dead letter may be gone.
         let is_running_again = outcome.was_restarted && outcome.end.is_none();

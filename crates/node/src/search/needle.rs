@@ -12,9 +12,14 @@ impl Needle {
         let text = text.trim();
         let mut pattern = String::new();
 
-        // The digits of an escape, as in `\u00e942`, are no part of a number.
+        // Two digits can be a part of a date or a time, and other numbers of an address, as in `10.0.0.1:80`.
+        let is_short_number = text.len() <= 2 && text.bytes().all(|byte| byte.is_ascii_digit());
+        let joiners = if is_short_number { r".:\-" } else { "." };
         if text.starts_with(|first: char| first.is_ascii_digit()) {
-            pattern.push_str(r"(?-u:^|[^0-9]|\\u[0-9a-f]{4})");
+            // The number may follow a JSON escape, or a hyphen that is no minus sign.
+            let before =
+                format!(r"^|[^0-9a-z.:\-]|[^0-9][.:]|[a-z]-|\\[nrt]|\\u[0-9a-f]{{4}}|[0-9][:\-&&[^{joiners}]]");
+            write!(pattern, "(?-u:{before})").expect("a string takes any text");
         }
         let mut words = text.split_whitespace().peekable();
         while let Some(word) = words.next() {
@@ -26,7 +31,7 @@ impl Needle {
             pattern.push(if needs_gap { '+' } else { '*' });
         }
         if text.ends_with(|last: char| last.is_ascii_digit()) {
-            pattern.push_str(r"(?-u:$|[^0-9])");
+            write!(pattern, "(?-u:$|[^0-9a-z{joiners}]|[{joiners}](?:$|[^0-9]))").expect("a string takes any text");
         }
 
         // The size of the pattern is linear in that of the text, which the request has limited.
@@ -66,7 +71,13 @@ mod tests {
         for (text, stored, is_found) in [
             ("42", r#"{"customer":42}"#, true),
             ("42", "42", true),
-            ("42", "INV42a", true),
+            ("42", r#""order-42." "cus_42" [41,42]"#, true),
+            ("42", r#""a\n42""#, true),
+            ("42", r#"[19.42, 42.5, -42, "2027-01-10T02:42:00", "7c-42d4-", "42ab", "a42"]"#, false),
+            ("10", "2027-01-10", false),
+            ("5432", "refused 127.0.0.1:5432", true),
+            ("10.0.0.1", "10.0.0.1:80", true),
+            ("customer 42", r#"{"customer":"42ab-77"}"#, false),
             ("42", r#"{"customer":1420}"#, false),
             ("42", "[421, 142]", false),
             ("42", r#""caf\u00e942""#, true),

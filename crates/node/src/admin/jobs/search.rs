@@ -1,5 +1,6 @@
 //! The event loop's part of a search: it chooses what the next step reads, and selects the hits by the state of their jobs.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use mortarmq_admin_api::{ErrorGroup, ErrorText, JobCount, JobState, Skipped};
@@ -11,7 +12,7 @@ use mortarmq_delivery::{DropReason, JobState as DeliveryState};
 use mortarmq_shard::dead_letter::DEAD_LETTER_GROUP;
 use mortarmq_shard::ledger::LedgerKind;
 use mortarmq_shard::state::PartitionState;
-use mortarmq_shard::{State, Topic};
+use mortarmq_shard::{LedgerEffect, State, Topic};
 use mortarmq_types::{GroupId, Partition, Seq, TopicIncarnation};
 use mortarmq_wire::ErrorCode;
 
@@ -23,7 +24,7 @@ use crate::api::views::trace::message_id;
 use crate::base::Base;
 use crate::engine::Engine;
 use crate::search::errors::ErrorLine;
-use crate::search::{Hit, Scanned, SearchRead};
+use crate::search::{End, Hit, Scanned, SearchRead, end_of};
 use crate::write::waiter::Job;
 
 /// A step that waits for its read.
@@ -39,6 +40,8 @@ pub(crate) struct PendingSearch {
     cursor: SearchCursor,
     /// For each partition, a sequence below which every job was settled at that time.
     floors: Vec<Seq>,
+    /// The jobs that have ended since then. The read may have missed those events, but the state shows them as settled.
+    late_ends: BTreeMap<(Partition, Seq), End>,
 }
 
 impl Admin {
@@ -122,7 +125,23 @@ impl PendingSearch {
             own.sources().take(1).map(|(redriven, _)| redriven).fold(stored.settled_below(own), Seq::min)
         };
         let floors = topic.partitions.iter().enumerate().map(floor).collect();
-        Ok(Self { requester, name, group, states, goal: search.goal, cursor, floors })
+        Ok(Self { requester, name, group, states, goal: search.goal, cursor, floors, late_ends: BTreeMap::new() })
+    }
+
+    /// Notes an event that was applied during the read.
+    pub(in crate::admin) fn note_event(
+        &mut self,
+        state: &State,
+        LedgerEffect { topic, partition, event, .. }: &LedgerEffect,
+    ) {
+        let is_own_group = |name: &String| state.groups.get(&event.group).is_some_and(|group| group.name == *name);
+        if *topic != self.cursor.topic || !event.kind.is_end() || !self.group.as_ref().is_some_and(is_own_group) {
+            return;
+        }
+
+        let end = end_of(event);
+        let seqs = (0..event.count.into()).map(|offset| event.first_seq.plus(offset));
+        self.late_ends.extend(seqs.take(LATE_ENDS_MAX - self.late_ends.len()).map(|seq| ((*partition, seq), end)));
     }
 
     /// Responds with the hits whose jobs are in a wanted state.
@@ -166,7 +185,7 @@ impl PendingSearch {
                 if self.wants(|state| *state == found || (found == JobState::Ended && !is_unfinished(state))) {
                     Skipped::merge(&mut step.count.skipped, [skipped]);
                 }
-            } else if self.wants(|state| *state == found) || self.may_have_just_ended(hit, &found) {
+            } else if self.wants(|state| *state == found) {
                 count(&mut step.count, hit, &found);
                 errors.extend(hit.error_line.take().filter(|_| found != JobState::Done).map(group_of_one));
                 if let SearchGoal::List { .. } = self.goal {
@@ -189,7 +208,7 @@ impl PendingSearch {
         let (state, topic) = (base.state(), self.cursor.topic);
         let found = match state.job(topic, self.group.as_deref()?, hit.partition, hit.seq, base.time()) {
             Ok(status) if status.state != DeliveryState::Settled => return Some(view::api_state(status.state)),
-            Ok(_) => match hit.end {
+            Ok(_) => match self.late_ends.get(&(hit.partition, hit.seq)).copied().or(hit.end) {
                 Some((LedgerKind::Acked, _)) => JobState::Done,
                 Some((LedgerKind::Dropped(DropReason::Canceled), _)) => JobState::Canceled,
                 Some((_, Some(seq))) if has_dead_letter(base, topic, hit.partition, seq) => {
@@ -227,14 +246,6 @@ impl PendingSearch {
             return Some(view::api_state(state.job(topic, name, partition, origin, base.time()).ok()?.state));
         }
         is_unsettled.then_some(JobState::Dead)
-    }
-
-    /// Whether a job may have gone from one wanted state to another after its history was read. A list checks its status again.
-    fn may_have_just_ended(&self, hit: &Hit, found: &JobState) -> bool {
-        *found == JobState::Ended
-            && hit.seq >= self.floors[hit.partition.index()]
-            && self.wants(is_unfinished)
-            && self.wants(|state| !is_unfinished(state))
     }
 
     fn describe(&self, state: &State, hit: &Hit, found: &JobState) -> SearchMatch {
@@ -322,3 +333,6 @@ const fn is_unfinished(state: &JobState) -> bool {
 fn ends_of(topic: &Topic) -> impl Iterator<Item = Seq> {
     topic.partitions.iter().map(|stored| stored.last_seq.next())
 }
+
+/// Far more jobs than end during a read, unless a purge takes them all. The others are then found as `ended`.
+const LATE_ENDS_MAX: usize = 16_384;

@@ -97,6 +97,27 @@ fn search_and_count_agree_on_every_state() {
 }
 
 #[test]
+#[ignore = "slow"]
+fn count_has_no_false_state_while_jobs_die_and_return() {
+    let (_node, api) = Cluster::single();
+    let hooks = task(&api, "hooks");
+    (0..10).for_each(|_| hooks.fill(100));
+
+    std::thread::scope(|scope| {
+        let worker = scope.spawn(|| {
+            for _ in 0..3 {
+                (0..10).for_each(|_| kill_all(&hooks, three_errors));
+                hooks.post("/dlq", r#"{"action": "redrive"}"#).expect(200);
+            }
+        });
+        while !worker.is_finished() {
+            let count = hooks.get("/jobs/count?state=pending,running,dead").expect(200).json();
+            assert!(count["count"] == 1000 || count["next_page_token"] != "", "{}", count["states"]);
+        }
+    });
+}
+
+#[test]
 fn partitions_are_merged_newest_first() {
     let (_node, api) = Cluster::single();
     let events = api.create("events", json!({"partitions": 3}));
