@@ -55,7 +55,8 @@ fn job_is_found_by_tag_key_or_text() {
     let customer = json!({"customer": 42});
     for (query, expected) in [
         ("tag=customer:42", json!([1, 4])),
-        ("tag=customer:42&tag=order:1&state=done", json!([1])),
+        ("tag=customer:42&tag=order:1", json!([1])),
+        ("tag=customer:42&state=done", json!([1])),
         ("tag=customer:42&state=pending", json!([4])),
         ("tag=customer:42&task=sms&task=absent", json!([4])),
         ("key=ann", json!([2])),
