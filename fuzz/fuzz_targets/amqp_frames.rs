@@ -254,4 +254,4 @@ fn table() -> FieldTable {
     table
 }
 
-const UNROUTABLE: Routed = Routed { result: RouteResult::Unroutable, deduplicated: false, refused_by: Vec::new() };
+const UNROUTABLE: Routed = Routed::first(RouteResult::Unroutable);

@@ -286,7 +286,7 @@ pub struct DeadLetterOperation {
     pub reason: Option<String>,
     /// Only dead letters that meet these. They need apply version 6, because an older leader would ignore them.
     #[serde(default, skip_serializing_if = "mortarmq_admin_api::JobCriteria::is_empty")]
-    pub criteria: mortarmq_admin_api::JobCriteria,
+    pub criteria: Box<mortarmq_admin_api::JobCriteria>,
     /// Maximum number of dead letters.
     pub limit: Option<u64>,
     /// Maximum number per second; never 0.

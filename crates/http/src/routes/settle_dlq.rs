@@ -60,7 +60,7 @@ fn selection(request: DeadLetterRequest, topic: String) -> Result<DeadLetterOper
             .map(DeadLetterRequest::parse_reason)
             .transpose()
             .map_err(Refusal::parameter)?,
-        criteria: request.filter,
+        criteria: request.filter.into(),
         limit: request.limit,
         rate: request.rate,
         wait_ms: request.wait_ms,

@@ -54,6 +54,17 @@ pub(crate) enum ResponseKind {
     Trace(Seq),
 }
 
+impl PendingRead {
+    pub(crate) fn new(
+        requester: Requester,
+        (id, topic): (TopicIncarnation, &Topic),
+        partition: Partition,
+        kind: ResponseKind,
+    ) -> Self {
+        Self { requester, topic: id, name: topic.name.clone(), partition, kind }
+    }
+}
+
 impl Admin {
     /// Handles a finished read for a seek by time, job, peek or trace.
     pub(crate) fn handle_read(&mut self, engine: &mut Engine, consumers: &Consumers, ticket: u64, result: ReadResult) {

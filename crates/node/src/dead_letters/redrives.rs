@@ -12,7 +12,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use mortarmq_admin_api::{DeadLetterAction, DeadLetterCounts, DeadLetterProgress, JobCriteria};
+use mortarmq_admin_api::{DeadLetterAction, DeadLetterCounts, DeadLetterProgress};
 use mortarmq_calls::refusal::{back_pressure, check_partition, failure, unknown, unknown_topic};
 use mortarmq_calls::{DeadLetterOperation, Failure, JobAddress, QueryResponse};
 use mortarmq_shard::command::Rewind;
@@ -74,7 +74,7 @@ impl Redrives {
             partition: Some(job.partition),
             sequences: vec![dead_letter],
             reason: None,
-            criteria: JobCriteria::default(),
+            criteria: Box::default(),
             limit: None,
             rate: None,
             wait_ms: Some(0),
@@ -204,7 +204,7 @@ impl Redrives {
         let job = if run.operation.criteria.is_empty() {
             ReadJob::records(topic, partition, from..to, PAGE_BYTES)
         } else {
-            let criteria = run.operation.criteria.clone().into();
+            let criteria = run.operation.criteria.clone();
             let max_bytes = PAGE_BYTES as usize;
             ReadJob::Matching {
                 source: run.topic,

@@ -1,14 +1,16 @@
 //! Dispatch of admin operations, and of their outcomes.
 
-use mortarmq_admin_api::DeadLetterAction;
+use mortarmq_admin_api::DeadLetterAction::{self, Purge, Redrive};
 use mortarmq_admin_api::Repositioned;
 use mortarmq_calls::refusal::{back_pressure, failure, unknown, unknown_topic};
-use mortarmq_calls::{AdminOperation, CatalogChange, Declared, Failure, QueryResponse, ScheduleChange, ShardBackup};
+use mortarmq_calls::{
+    AdminOperation, CatalogChange, Declared, Failure, JobAddress, QueryResponse, ScheduleChange, ShardBackup,
+};
 use mortarmq_shard::Outcome;
 use mortarmq_shard::Rule;
-use mortarmq_shard::command::PlacementCommand;
+use mortarmq_shard::command::{PlacementCommand, Rewind};
 use mortarmq_shard::placement::PlacementError;
-use mortarmq_types::Position;
+use mortarmq_types::{Position, Seq};
 
 use crate::admin::catalog::catalog_change;
 use crate::admin::changes::{
@@ -96,15 +98,8 @@ impl Node {
                 propose_change(engine, id, timed_pause(state, &topic, group, duration_ms)?)?;
             }
             Op::DeadLetters(selection) => self.redrives.begin_run(&mut engine.base, id, &selection),
-            Op::RetryJob { job, dead_letter, rewind } => {
-                Job::resolve(state, &job)?;
-                rewind.as_ref().map_or(Ok(()), |_| base.check_version(Rule::RetryFromStep.version()))?;
-                self.redrives.begin_single(&mut engine.base, id, job, (dead_letter, DeadLetterAction::Redrive), rewind);
-            }
-            Op::PurgeJob { job, dead_letter } => {
-                Job::resolve(state, &job)?;
-                self.redrives.begin_single(&mut engine.base, id, job, (dead_letter, DeadLetterAction::Purge), None);
-            }
+            Op::RetryJob { job, dead_letter, rewind } => self.settle_dead(id, job, (dead_letter, Redrive), rewind)?,
+            Op::PurgeJob { job, dead_letter } => self.settle_dead(id, job, (dead_letter, Purge), None)?,
             Op::Job(change) => propose_change(engine, id, job_change(base, change)?)?,
             Op::Signal { job, detail } => signal(engine, id, &job, detail)?,
             Op::CloseCancel(job) => propose_change(engine, id, cancels::close(state, &job)?)?,
@@ -155,6 +150,21 @@ impl Node {
             }
             Op::Placement(command) => propose_change(engine, id, placement_change(command)?)?,
         }
+        Ok(())
+    }
+
+    fn settle_dead(
+        &mut self,
+        id: u64,
+        job: JobAddress,
+        change: (Seq, DeadLetterAction),
+        rewind: Option<Rewind>,
+    ) -> Result<(), Failure> {
+        let base = &mut self.engine.base;
+        Job::resolve(base.state(), &job)?;
+        rewind.as_ref().map_or(Ok(()), |_| base.check_version(Rule::RetryFromStep.version()))?;
+
+        self.redrives.begin_single(base, id, job, change, rewind);
         Ok(())
     }
 

@@ -142,10 +142,7 @@ impl Node {
         let topic =
             query.topic().map(|name| state.topic_by_name(name).ok_or_else(|| unknown_topic(name))).transpose()?;
         let named = || topic.expect("an unknown topic was rejected above");
-        let reading = |partition, kind| {
-            let (topic, found) = named();
-            PendingRead { requester, topic, name: found.name.clone(), partition, kind }
-        };
+        let reading = |partition, kind| PendingRead::new(requester, named(), partition, kind);
 
         let response = match query {
             Query::Stats { .. } => admin.stats(engine, consumers, publisher, topic, requester.freshness).into(),
