@@ -114,7 +114,11 @@ fn p3_repeat_on_another_node_is_not_routed_again() {
     for (index, api) in cluster.apis.iter().enumerate() {
         let topic = bound(api, &format!("t{index}"), "", json!({}));
         let routed = post(&api.with("Idempotency-Key", "once"), "route", json!({"message": {"payload": 1}}));
-        assert_eq!(routed.expect(202).json(), json!({"copies": 1, "deduplicated": index > 0}));
+        let expected = match index {
+            0 => json!({"copies": 1, "stored_in": ["t0"], "deduplicated": false}),
+            _ => json!({"copies": 1, "deduplicated": true}),
+        };
+        assert_eq!(routed.expect(202).json(), expected);
         assert_eq!(topic.stored(), u64::from(index == 0));
     }
 }

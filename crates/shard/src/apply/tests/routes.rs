@@ -234,7 +234,11 @@ fn copies_are_limited() {
     }
 
     let outcomes = bench.run(&commands).outcomes;
-    assert!(outcomes.contains(&first(RouteResult::Stored { copies: 4096 })));
+    let stored_in = ["a", "b"].map(String::from).into_iter().chain((2..100).map(|index| index.to_string())).collect();
+    assert!(
+        outcomes
+            .contains(&Outcome::Routed(Routed { stored_in, ..Routed::first(RouteResult::Stored { copies: 4096 }) }))
+    );
     assert_eq!(outcomes.last(), Some(&too_large("copies", 4096)));
 }
 
