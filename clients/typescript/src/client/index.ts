@@ -410,7 +410,9 @@ export class Client {
     checkNoOptions(arguments[3]);
     checkNames(options, ["routingKey", "mandatory", ...PUBLISH_OPTIONS]);
     const idempotencyKey = options.idempotencyKey ?? randomUUID();
-    return storeOnce(this.#nodes, routeRequest(exchange, value, { ...options, idempotencyKey }), idempotencyKey);
+    const request = routeRequest(exchange, value, { ...options, idempotencyKey });
+    const { copies, deduplicated } = await storeOnce<Routed>(this.#nodes, request, idempotencyKey);
+    return { copies, deduplicated };
   }
 
   /**
