@@ -38,8 +38,6 @@ pub(crate) struct PendingSearch {
     goal: SearchGoal,
     /// The start of the step.
     cursor: SearchCursor,
-    /// For each partition, a sequence below which every job was settled at that time.
-    floors: Vec<Seq>,
     /// The jobs that have ended since then. The read may have missed those events, but the state shows them as settled.
     late_ends: BTreeMap<(Partition, Seq), End>,
 }
@@ -72,7 +70,7 @@ impl Admin {
             ranges: ranges.map(range).collect(),
             criteria: search.criteria.clone(),
             needs_ends: pending.wants(|state| !is_unfinished(state)),
-            has_redriven: (0..pending.floors.len()).any(|index| pending.has_redriven(state, index)),
+            has_redriven: (0..state.topics[&id].partitions.len()).any(|index| pending.has_redriven(state, index)),
             groups_errors: search.goal == SearchGoal::Count { groups_errors: true },
             wanted: match search.goal {
                 SearchGoal::List { limit, .. } if pending.states.is_empty() => limit,
@@ -119,13 +117,7 @@ impl PendingSearch {
                 }
             }
         };
-        let own = group.as_ref().and_then(|name| topic.groups.get(name)).map(|id| &state.groups[id]);
-        let floor = |(index, stored): (usize, &Arc<PartitionState>)| {
-            let Some(own) = own.map(|own| &own.partitions[index]) else { return Seq::ZERO };
-            own.sources().take(1).map(|(redriven, _)| redriven).fold(stored.settled_below(own), Seq::min)
-        };
-        let floors = topic.partitions.iter().enumerate().map(floor).collect();
-        Ok(Self { requester, name, group, states, goal: search.goal, cursor, floors, late_ends: BTreeMap::new() })
+        Ok(Self { requester, name, group, states, goal: search.goal, cursor, late_ends: BTreeMap::new() })
     }
 
     /// Notes an event that was applied during the read.
@@ -277,7 +269,7 @@ impl PendingSearch {
     /// A sequence of one partition below which no record stands for a wanted job.
     fn lowest(&self, state: &State, dead_letters: Option<TopicIncarnation>, index: usize) -> Seq {
         let Some(dead_letters) = dead_letters else {
-            return if self.wants(|state| !is_unfinished(state)) { Seq::ZERO } else { self.floors[index] };
+            return if self.wants(|state| !is_unfinished(state)) { Seq::ZERO } else { self.floor(state, index) };
         };
         if self.has_redriven(state, index) {
             return Seq::ZERO;
@@ -285,6 +277,14 @@ impl PendingSearch {
 
         let topic = &state.topics[&dead_letters];
         topic.partitions[index].settled_below(&state.groups[&topic.groups[DEAD_LETTER_GROUP]].partitions[index])
+    }
+
+    /// A sequence of one partition below which every job is settled.
+    fn floor(&self, state: &State, index: usize) -> Seq {
+        let Some(group) = self.group_id(state) else { return Seq::ZERO };
+        let own = &state.groups[&group].partitions[index];
+        let settled_below = state.topics[&self.cursor.topic].partitions[index].settled_below(own);
+        own.sources().next().map_or(settled_below, |(redriven, _)| redriven.min(settled_below))
     }
 
     /// Whether a settled dead letter of one partition can stand for a job, because it may hold the only copy of its message.
