@@ -368,6 +368,7 @@ def test_a_timeout_cancels_the_steps_that_outlast_a_failure(app):
         raise ValueError
 
     async def endless():
+        events.append("step began")
         try:
             await asyncio.Event().wait()
         finally:
@@ -385,9 +386,45 @@ def test_a_timeout_cancels_the_steps_that_outlast_a_failure(app):
     async def parent() -> None:
         await asyncio.gather(step.arun("endless", endless), step.arun("fail", fail))
 
-    parent.enqueue()
-    app.drain(raise_errors=False)
-    assert events == ["step ended", "attempt ended"]
+    def has_begun():
+        """A stall can use up the timeout before the first step."""
+        events.clear()
+        parent.enqueue()
+        app.drain(raise_errors=False)
+        return "step began" in events
+
+    until(has_begun)
+    assert events == ["step began", "step ended", "attempt ended"]
+
+
+def test_a_further_cancel_does_not_cut_short_the_wait_for_canceled_steps():
+    """A job can notice that it must stop before its own cancellation arrives."""
+    events, tasks, has_begun, has_returned = [], [], asyncio.Event(), asyncio.Event()
+
+    async def endless(job):
+        has_begun.set()
+        await has_returned.wait()
+        job.cancel()
+        try:
+            await asyncio.Event().wait()
+        finally:
+            job.cancel()
+            await asyncio.sleep(0.05)
+            events.append("step ended")
+
+    @App().task
+    async def parent() -> None:
+        tasks.append(asyncio.create_task(step.arun("endless", endless, asyncio.current_task())))
+        await has_begun.wait()
+        has_returned.set()
+
+    async def main():
+        with pytest.raises(asyncio.CancelledError):
+            await parent()
+        events.append("call ended")
+
+    asyncio.run(main())
+    assert events == ["step ended", "call ended"]
 
 
 def test_a_failure_waits_for_the_steps_of_other_threads(app):

@@ -302,12 +302,24 @@ class Steps(ABC):
             while self.open and not self._is_abandoned():
                 await asyncio.sleep(POLL_INTERVAL)
         finally:
-            loop = asyncio.get_running_loop()
-            steps = [it for it in self.open.copy() if isinstance(it, AsyncStep) and it.branch.get_loop() is loop]
-            canceled = {it for it in steps if it.branch.cancel()}
-            while not canceled.isdisjoint(self.open.copy()):
+            try:
+                await self._cancel_open_steps()
+            finally:
+                self.is_finishing = False
+
+    async def _cancel_open_steps(self) -> None:
+        """Waits for them even if it is canceled. A job can see that it must stop before its cancellation arrives."""
+        loop = asyncio.get_running_loop()
+        steps = [it for it in self.open.copy() if isinstance(it, AsyncStep) and it.branch.get_loop() is loop]
+        canceled = {it for it in steps if it.branch.cancel()}
+        cancellation = None
+        while not canceled.isdisjoint(self.open.copy()):
+            try:
                 await asyncio.sleep(POLL_INTERVAL)
-            self.is_finishing = False
+            except asyncio.CancelledError as error:
+                cancellation = error
+        if cancellation:
+            raise cancellation
 
     def conclude(self, error: BaseException | None) -> None:
         """Follows `finish`, with the error that has left the function. Raises `Reject` if no retry could succeed."""
