@@ -4,6 +4,7 @@ import os
 import re
 import signal
 import socket
+import time
 from contextlib import ExitStack, closing
 from pathlib import Path
 
@@ -78,6 +79,58 @@ def test_stop_during_the_import_takes_no_job(site):
     assert worker.process.wait(60) == 0
     until(lambda: not worker.pids())
     assert site.leases(job) == []
+
+
+def test_idle_worker_exits_only_after_its_last_job(site, proxy):
+    site.create_topic("plain")
+    held = site.enqueue("plain", "hold")
+    polls = []
+    proxy.inspect = lambda data: polls.append(data) if re.search(rb'"wait_ms":[1-9]', data) else None
+    worker = site.launch("--exit-when-idle=1.5", "--processes=2", "--task=plain", grace_s=0)
+
+    # The other process is idle for these polls, each of which waits for a second.
+    site.wait_for_start(held)
+    polls.clear()
+    until(lambda: len(polls) > 3 or worker.process.poll() is not None)
+    assert worker.process.poll() is None
+
+    opened_at = time.monotonic()
+    site.open_gate()
+    assert worker.process.wait(60) == 0
+    assert time.monotonic() - opened_at >= 1.5
+    assert [lease.outcome for lease in site.leases(held)] == ["acked"]
+    assert worker.log().count("has had no job for 1.5 s") == 1
+    until(lambda: not worker.pids())
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("failing", ["broker", "shard"])
+def test_outage_is_not_idleness(site, proxy, failing):
+    refusals = []
+
+    def refuse_polls(data):
+        if b'"receive"' in data:
+            refusals.append(time.monotonic())
+            return 503 if failing == "broker" else 200
+
+    if failing == "shard":
+        proxy.refusal = {"results": [], "messages": [], "errors": [{"topic": "plain", "status": 503, "error": "down"}]}
+    proxy.inspect = refuse_polls
+    worker = site.launch("--exit-when-idle=0.1", "--task=plain")
+    until(lambda: (len(refusals) > 2 and refusals[-2] > refusals[0] + 1) or worker.process.poll() is not None)
+
+    job = site.enqueue("plain", "work")
+    proxy.inspect = lambda _: None
+    assert worker.process.wait(60) == 0
+    assert site.status(job)["state_name"] == "done"
+
+
+def test_bad_idle_time_is_refused(site):
+    problems = {(f"--exit-when-idle={it}",): "a number of seconds above 0" for it in ("0", "nan", "5m")}
+    problems["--exit-when-idle=5", "--dev"] = "cannot be combined with --dev"
+    for flags, problem in problems.items():
+        worker = site.launch(*flags)
+        assert (worker.process.wait(60), problem in worker.log()) == (2, True), flags
 
 
 @pytest.mark.long

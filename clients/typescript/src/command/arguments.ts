@@ -15,6 +15,8 @@ A second signal ends it at once.
   --max-jobs N        Replace a process after this many jobs (default: no limit)
   --max-memory SIZE   Replace a process whose resident memory is above a size such as 512MiB (default: no limit)
   --health-port PORT  Answer /healthz and /readyz on this port of all interfaces
+  --exit-when-idle SECONDS
+                      Exit with status 0 after this long without a job (default: never)
   --help              Show this text`;
 
 /** A mistake in the command line, which needs no stack trace. */
@@ -33,6 +35,7 @@ export interface Arguments {
   maxJobs: number | undefined;
   maxMemoryBytes: number | undefined;
   healthPort: number | undefined;
+  exitWhenIdleMs: number | undefined;
 }
 
 export function parseArguments(args: string[]): Arguments | "help" {
@@ -44,6 +47,10 @@ export function parseArguments(args: string[]): Arguments | "help" {
   const processes = integer("--processes", values.processes, 1) ?? 1;
   const healthPort = integer("--health-port", values["health-port"], 0);
   if (healthPort !== undefined && healthPort > 65535) throw new UsageError("--health-port must be at most 65535");
+  const exitWhenIdleMs = secondsAsMs("--exit-when-idle", values["exit-when-idle"]);
+  if (exitWhenIdleMs && values.dev) {
+    throw new UsageError("--exit-when-idle cannot be combined with --dev, which waits for changes to the source");
+  }
 
   return {
     file,
@@ -56,6 +63,7 @@ export function parseArguments(args: string[]): Arguments | "help" {
     maxJobs: integer("--max-jobs", values["max-jobs"], 1),
     maxMemoryBytes: size("--max-memory", values["max-memory"]),
     healthPort,
+    exitWhenIdleMs,
   };
 }
 
@@ -71,6 +79,13 @@ function integer(flag: string, text: string | undefined, least: number): number 
   if (text === undefined) return undefined;
   if (/^\d+$/.test(text) && Number(text) >= least) return Number(text);
   throw new UsageError(`${flag} must be an integer of at least ${least}, not ${JSON.stringify(text)}`);
+}
+
+function secondsAsMs(flag: string, text: string | undefined): number | undefined {
+  if (text === undefined) return undefined;
+  const ms = /^\d+(\.\d+)?$/.test(text) ? 1000 * Number(text) : NaN;
+  if (ms > 0 && ms < Infinity) return ms;
+  throw new UsageError(`${flag} must be a number of seconds above 0, not ${JSON.stringify(text)}`);
 }
 
 /** A bare number is refused, because other workers read it as bytes, as KiB or as MiB. */
@@ -97,6 +112,7 @@ const SYNTAX = {
     "max-jobs": { type: "string" },
     "max-memory": { type: "string" },
     "health-port": { type: "string" },
+    "exit-when-idle": { type: "string" },
     help: { type: "boolean", short: "h" },
   },
 } as const;

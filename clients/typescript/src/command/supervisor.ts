@@ -3,6 +3,7 @@
 import type { Declaration } from "../dispatcher/declarer.js";
 import { Jobs } from "../dispatcher/jobs.js";
 import { Lanes } from "../dispatcher/lanes.js";
+import type { Log } from "../dispatcher/log.js";
 import { CANCELLATION_MS } from "../dispatcher/protocol.js";
 import { MortarMQError } from "../errors.js";
 import { Nodes } from "../nodes.js";
@@ -21,11 +22,13 @@ export class Supervisor {
   readonly #args: Arguments;
   /** Its reason is the name of the signal, if there was one. */
   readonly #stopping: AbortSignal;
+  /** Aborts `#stopping` as SIGTERM does, so that the app's listeners for that signal run too. */
+  readonly #idle = new AbortController();
   #isReady = (): boolean => false;
 
   constructor(args: Arguments, stopping: AbortSignal) {
     this.#args = args;
-    this.#stopping = stopping;
+    this.#stopping = AbortSignal.any([stopping, this.#idle.signal]);
   }
 
   /** Returns the exit code. */
@@ -94,6 +97,9 @@ export class Supervisor {
     const onStarted = (): void => {
       service.started(pool.serving);
     };
+    const onIdleTime = (idleMs: number): void => {
+      this.#stopIfIdle(idleMs, log);
+    };
 
     const jobs = new Jobs(tasks);
     const spawn = (): Subprocess => this.#spawn(hello, "replacement");
@@ -107,7 +113,7 @@ export class Supervisor {
       stop,
     });
     const declaration = hello.declaration as Declaration;
-    const lanes = new Lanes(nodes, jobs, pool, { declaration, graceMs, log, onStarted });
+    const lanes = new Lanes(nodes, jobs, pool, { declaration, graceMs, log, onStarted, onIdleTime });
     for (const child of children) pool.add(child);
     this.#isReady = () => lanes.isServing && pool.serving.length > 0;
 
@@ -144,6 +150,14 @@ export class Supervisor {
   #spawn({ tasks }: Hello, role: Role): Subprocess {
     const taskFlags = this.#args.tasks ? [] : taskNames(tasks).map((name) => `--task=${name}`);
     return new Subprocess([...taskFlags, ...ARGS], role);
+  }
+
+  #stopIfIdle(idleMs: number, log: Log): void {
+    const { exitWhenIdleMs = Infinity } = this.#args;
+    if (idleMs < exitWhenIdleMs || this.#stopping.aborted) return;
+
+    log.info(`mortarmq: the worker has had no job for ${exitWhenIdleMs / 1000} s, and exits`);
+    this.#idle.abort("SIGTERM");
   }
 
   #onStop(listener: () => void): void {

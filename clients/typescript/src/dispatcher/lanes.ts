@@ -36,6 +36,8 @@ export interface LanesOptions {
   onStarted?: () => void;
   /** Called after a poll that has found nothing while no job is held. It fails as a poll does. */
   onIdle?: (signal: AbortSignal) => Promise<void>;
+  /** Gets the time for which the broker has had no job. No job is held or can arrive during the call. */
+  onIdleTime?: (idleMs: number) => void;
   /** Replaces the wait that follows from the number of tasks. */
   pollWaitMs?: number;
   /** Needed if jobs can block the dispatcher's event loop. */
@@ -69,6 +71,7 @@ export class Lanes {
   readonly #pollWaitMaxMs: number;
   /** The shortest lease length that is declared or was seen. That of a plain worker's group is unknown at first. */
   #leaseMs: number | undefined;
+  #idleMs = 0;
   #hasDeclared = false;
   #isStopping = false;
   #canSettle = true;
@@ -205,11 +208,20 @@ export class Lanes {
       // The first poll does not wait, so that a mistake in the configuration shows at once.
       const receive = this.#intake.receive(max, this.#route.hasConnected ? this.#pollWaitMs : 0);
       const sentAt = performance.now();
+      const mayBeIdle = this.#jobs.held.size === 0 && receive?.topics.length === this.#jobs.tasks.size;
       try {
         const response = receive && (await this.#ask(receive, this.#route.receive(receive, signal)));
         if (response?.jobs.length === 0 && this.#jobs.held.size === 0) await this.#options.onIdle?.(signal);
         const pauseMs = sentAt + Math.min(pollIntervalMs(receive, response), this.#pollWaitMs) - performance.now();
         if (pauseMs > 0) await sleep(pauseMs, undefined, { signal });
+
+        if (response?.jobs.length) {
+          this.#idleMs = 0;
+        } else if (mayBeIdle && !response?.errors.some(isTemporary)) {
+          // Any time beyond the wait was spent on retries, or on a broker that did not respond.
+          this.#idleMs += Math.min(performance.now() - sentAt, receive.wait_ms);
+          this.#options.onIdleTime?.(this.#idleMs);
+        }
       } catch (error) {
         // Without a declarer, the first poll shows whether the URLs lead to a broker.
         const isFirst = !this.#declarer && !this.#route.hasConnected;

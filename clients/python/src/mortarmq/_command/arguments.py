@@ -1,6 +1,7 @@
 """The command line of the worker."""
 
 import argparse
+import math
 import re
 from dataclasses import dataclass
 
@@ -25,12 +26,15 @@ class Arguments:
     """In bytes."""
     health_port: int | None
     dev: bool = False
+    exit_when_idle: float | None = None
+    """In seconds."""
 
 
 def parse_arguments() -> Arguments:
     parser = argparse.ArgumentParser("python -m mortarmq")
     summary = "Run the jobs of an app in supervised processes. SIGTERM or SIGINT finishes the running ones and exits."
-    add = parser.add_subparsers(required=True).add_parser("worker", help=summary, description=summary).add_argument
+    worker = parser.add_subparsers(required=True).add_parser("worker", help=summary, description=summary)
+    add = worker.add_argument
 
     add("app", metavar="MODULE:NAME", help="an App, or a function that returns one; NAME defaults to `app`")
     add("--dev", action="store_true", help="start a local broker if none runs, and restart when the source changes")
@@ -43,8 +47,11 @@ def parse_arguments() -> Arguments:
     add(
         "--health-port", type=_port, metavar="PORT", help="answer HTTP probes: /readyz, and any other path for liveness"
     )
+    add("--exit-when-idle", type=_seconds, metavar="SECONDS", help="exit with status 0 after this long without a job")
 
     values = vars(parser.parse_args())
+    if values["dev"] and values["exit_when_idle"]:
+        worker.error("--exit-when-idle cannot be combined with --dev, which waits for changes to the source")
     # Computing threads share one core, so one process must not get the jobs that another could run.
     values["concurrency"] = values["concurrency"] or (CONCURRENCY if values["processes"] == 1 else 1)
     return Arguments(**values)
@@ -54,6 +61,12 @@ def _count(text: str) -> int:
     if not text.isdecimal() or int(text) < 1:
         raise argparse.ArgumentTypeError(f"expected a number of at least 1, not {text!r}")
     return int(text)
+
+
+def _seconds(text: str) -> float:
+    if not re.fullmatch(r"[0-9]+(\.[0-9]+)?", text) or not 0 < float(text) < math.inf:
+        raise argparse.ArgumentTypeError(f"expected a number of seconds above 0, not {text!r}")
+    return float(text)
 
 
 def _size(text: str) -> int:

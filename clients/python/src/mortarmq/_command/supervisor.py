@@ -223,6 +223,7 @@ class Supervisor:
                 self._connect(settings), self._pool, self._monitor, settings["declaration"], self._inbox
             )
             self._lanes.on_settled = self._forward_spans if settings["has_tracing"] else None
+            self._lanes.on_idle = self._stop_if_idle
             # The first declaration can take as long as an outage, in which the children still need supervision.
             threading.Thread(target=self._start_lanes, args=(self._lanes,), name="mortarmq", daemon=True).start()
 
@@ -238,6 +239,13 @@ class Supervisor:
             lanes.start()
         except BaseException as error:
             lanes.stop(error)
+
+    def _stop_if_idle(self, idle_for: float) -> None:
+        limit = self._arguments.exit_when_idle
+        with self._monitor:
+            if limit is not None and idle_for >= limit and not self._pool.is_stopping:
+                log.info("the worker has had no job for %g s, and exits", limit)
+                self._pool.stop(monotonic())
 
     def _log_start(self, pid: int) -> None:
         assert self._settings is not None

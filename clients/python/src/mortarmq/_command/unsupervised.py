@@ -22,8 +22,10 @@ _RESTART_PAUSE = 1.0
 
 def run_unsupervised(arguments: Arguments) -> int:
     """Returns the exit status."""
-    if arguments.max_jobs or arguments.max_memory or arguments.health_port is not None or arguments.dev:
-        return print_error(UsageError("--dev, --max-jobs, --max-memory and --health-port need Linux or another Unix"))
+    limits = (arguments.max_jobs, arguments.max_memory, arguments.exit_when_idle)
+    if any(limits) or arguments.health_port is not None or arguments.dev:
+        flags = "--dev, --exit-when-idle, --max-jobs, --max-memory and --health-port"
+        return print_error(UsageError(f"{flags} need Linux or another Unix"))
     return _serve(arguments, None) if arguments.processes == 1 else _run_processes(arguments)
 
 

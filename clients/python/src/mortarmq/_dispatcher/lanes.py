@@ -66,6 +66,9 @@ class Lanes:
         """Start it before the lanes. Without one, a missing topic stops the worker."""
         self.on_settled: Callable[[Settled], None] | None = None
         """Records spans."""
+        self.on_idle: Callable[[float], None] | None = None
+        """Gets the seconds for which the broker has had no job. No job is held or can arrive during the call."""
+        self._idle_for = 0.0
         self._client = client
         self._dispatcher = dispatcher
         self._leases = dispatcher.leases
@@ -141,6 +144,7 @@ class Lanes:
             if not (receive := self._dispatcher.begin_receive(sent_at, wait)):
                 return False
             self._poll_ends_at = sent_at + wait + STOP_TIMEOUT
+            may_be_idle = not self._leases.held and len(receive.topics) == len(self._dispatcher.tasks)
 
         request = work_request([], receive, self._subscription)
         request.is_abandoned = lambda: self._dispatcher.is_stopping
@@ -158,6 +162,13 @@ class Lanes:
             self._closed.wait(self.pause)
         elif wait and not response["messages"]:
             self._closed.wait(sent_at + _EMPTY_POLL_INTERVAL - monotonic())
+
+        if response["messages"]:
+            self._idle_for = 0
+        elif may_be_idle and self.on_idle and not any(is_temporary(it["status"]) for it in response["errors"]):
+            # Any time beyond the wait was spent on retries, or on a broker that did not respond.
+            self._idle_for += min(monotonic() - sent_at, wait)
+            self.on_idle(self._idle_for)
         return bool(response["messages"])
 
     def _start(self, lane: Callable[[], None]) -> None:
