@@ -109,9 +109,10 @@ def test_outage_is_not_idleness(site, proxy, failing):
     refusals = []
 
     def refuse_polls(data):
-        if b'"receive"' in data:
-            refusals.append(time.monotonic())
-            return 503 if failing == "broker" else 200
+        if b'"receive"' not in data:
+            return None
+        refusals.append(time.monotonic())
+        return 503 if failing == "broker" else 200
 
     if failing == "shard":
         proxy.refusal = {"results": [], "messages": [], "errors": [{"topic": "plain", "status": 503, "error": "down"}]}
