@@ -64,12 +64,13 @@ def test_timestamp_as_a_delay_is_refused():
             control(time.time())
 
 
-def test_plain_worker_cannot_pause(client, topic, drain):
+@pytest.mark.parametrize("option", ["pause_task", "pause_key"])
+def test_plain_worker_cannot_pause(client, topic, drain, option):
     def handle(message):
-        raise Postpone(1, pause_task=True)
+        raise Postpone(1, **{option: True})
 
     client.update_group(topic, max_attempts=1)
     client.publish(topic, 1)
     drain(topic, handle)
     (letter,) = client.list_dead_letters(topic)
-    assert "only a task can use pause_task" in letter.error
+    assert f"only a task can use {option}" in letter.error

@@ -15,7 +15,7 @@ import pytest
 from harness import until
 from mortarmq import Publish, Worker
 from mortarmq._retry import Request
-from mortarmq.tasks import Postpone, Reject, Retry, current_job, provide
+from mortarmq.tasks import Postpone, Reject, Retry, current_job, provide, step
 
 
 def records(caplog, level):
@@ -302,9 +302,67 @@ def test_drain_skips_the_pause_of_a_task_with_its_delays(app):
     assert (app.drain(), app.drain(skip_delays=True), sync.enqueued()) == (1, 2, [])
 
 
-def test_pause_is_at_most_a_day():
-    with pytest.raises(ValueError, match="from 0 to 86400 seconds"):
-        Postpone(86_401, pause_task=True)
+@pytest.mark.parametrize("in_step", [False, True])
+def test_drain_skips_the_pause_of_a_key_with_its_delays(app, in_step):
+    errors, calls = [Postpone(3600, pause_key=True)], []
+
+    def call(customer: str) -> None:
+        calls.append(customer)
+        if customer == "acme" and errors:
+            raise errors.pop()
+
+    @app.task
+    def sync(customer: str) -> None:
+        step.run("call", lambda: call(customer)) if in_step else call(customer)
+
+    for customer in ["acme", "nova"] * 2:
+        sync.options(key=customer).enqueue(customer)
+    app.drain()
+    assert sorted(calls) == ["acme", "nova", "nova"]
+    assert (app.drain(skip_delays=True), sync.enqueued()) == (2, [])
+
+
+@pytest.mark.parametrize(
+    ("options", "key", "problem"),
+    [
+        ({}, None, "needs a job with a key"),
+        ({"fair": False}, "acme", "a task with fair=False cannot"),
+        ({"unique": True}, None, "a unique or debounced task cannot"),
+    ],
+)
+def test_pause_of_a_key_that_cannot_hold_is_refused(app, options, key, problem):
+    @app.task(max_attempts=1, **options)
+    def sync() -> None:
+        raise Postpone(3600, pause_key=True)
+
+    job = sync.options(key=key).enqueue()
+    with pytest.raises(TypeError, match=problem):
+        app.drain()
+    assert problem in job.status()["last_error"]
+
+
+def test_on_dead_cannot_pause_a_key(app):
+    sync = app.task(lambda: 1 / 0, name="sync", max_attempts=1)
+
+    @sync.on_dead
+    def report(job) -> None:
+        raise Postpone(3600, pause_key=True)
+
+    sync.options(key="acme").enqueue()
+    with pytest.raises(ZeroDivisionError):
+        app.drain()
+    with pytest.raises(TypeError, match="an on_dead handler cannot use pause_key"):
+        app.drain()
+
+
+def test_wrong_pause_fails_where_it_is_raised():
+    for option in ("pause_task", "pause_key"):
+        with pytest.raises(ValueError, match="from 0 to 86400 seconds"):
+            Postpone(86_401, **{option: True})
+        with pytest.raises(TypeError, match=f"{option} must be True or False"):
+            Postpone(1, **{option: "acme"})
+    with pytest.raises(TypeError, match="cannot be combined"):
+        Postpone(1, pause_task=True, pause_key=True)
 
 
 def test_returned_exception_fails_the_attempt(app):

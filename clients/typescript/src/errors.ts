@@ -152,13 +152,20 @@ export class Postpone extends Error {
   readonly delayMs: number;
   /** In a task: no worker starts any of its jobs for `delayMs`, which is then at most 24 h. */
   readonly pauseTask?: boolean;
+  /** As `pauseTask`, but only for the jobs with this job's key, such as those of one customer. */
+  readonly pauseKey?: boolean;
 
-  constructor({ delayMs, pauseTask }: { delayMs: number; pauseTask?: boolean }) {
+  constructor({ delayMs, pauseTask, pauseKey }: { delayMs: number; pauseTask?: boolean; pauseKey?: boolean }) {
     if (typeof delayMs !== "number") throw new TypeError("delayMs must be a number, as in `new Postpone({ delayMs })`");
     checkFlag("pauseTask", pauseTask);
+    checkFlag("pauseKey", pauseKey);
+    if (pauseTask && pauseKey)
+      throw new TypeError("pauseKey cannot be combined with pauseTask, which pauses every key");
+
     super(`postponed for ${delayMs} ms`);
-    this.delayMs = checkedDelay(delayMs, pauseTask ? PAUSE_MAX_MS : DELAY_MAX_MS);
+    this.delayMs = checkedDelay(delayMs, pauseTask || pauseKey ? PAUSE_MAX_MS : DELAY_MAX_MS);
     this.pauseTask = pauseTask;
+    this.pauseKey = pauseKey;
   }
 }
 

@@ -73,19 +73,69 @@ test("a drain skips a pause only with skipDelays", async () => {
   assert.equal(await app.drain({ skipDelays: true }), 2);
 });
 
+for (const isInStep of [false, true]) {
+  test(`a drain skips the pause of a key only with skipDelays${isInStep ? ", in a step" : ""}`, async () => {
+    const { app } = newApp();
+    const calls = [];
+    function call(customer) {
+      const isFirst = !calls.includes(customer);
+      calls.push(customer);
+      if (customer === "acme" && isFirst) throw new Postpone({ delayMs: 3_600_000, pauseKey: true });
+    }
+    const task = app.task(newName(), (key, { step }) => (isInStep ? step.run("call", () => call(key)) : call(key)));
+    for (const key of ["acme", "nova", "acme", "nova"]) await task.enqueue(key, { key });
+
+    await app.drain();
+    assert.deepEqual(calls.toSorted(), ["acme", "nova", "nova"]);
+    assert.equal(await app.drain({ skipDelays: true }), 2);
+  });
+}
+
+for (const [options, key, message] of [
+  [{}, undefined, /needs a job with a key/],
+  [{ fair: false }, "acme", /a task with fair: false cannot/],
+  [{ unique: true }, undefined, /a unique or debounced task cannot/],
+]) {
+  test(`pauseKey is refused: ${message.source}`, async () => {
+    const { app } = newApp();
+    const task = app.task(newName(), { maxAttempts: 1, ...options }, () => {
+      throw new Postpone({ delayMs: 3_600_000, pauseKey: true });
+    });
+    const job = await task.enqueue(1, { key });
+
+    await assert.rejects(app.drain(), { name: "TypeError", message });
+    assert.match((await job.status()).last_error, message);
+  });
+}
+
+test("onDead cannot pause a key", async () => {
+  const { app } = newApp();
+  const task = app.task(newName(), { maxAttempts: 1 }, () => Promise.reject(new Error("declined")));
+  task.onDead(() => Promise.reject(new Postpone({ delayMs: 3_600_000, pauseKey: true })));
+  await task.enqueue(1, { key: "acme" });
+
+  const drainTwice = () => app.drain().catch(() => app.drain({ skipDelays: true }));
+  await assert.rejects(drainTwice(), /an onDead handler cannot use pauseKey/);
+});
+
 test("a wrong pause fails where it is thrown", () => {
   assert.throws(() => new Postpone({ delayMs: 86_400_001, pauseTask: true }), /from 0 to 86400000/);
   assert.throws(() => new Postpone({ delayMs: Date.now(), pauseTask: true }), /looks like a timestamp/);
   assert.throws(() => new Postpone({ delayMs: 1, pauseTask: "yes" }), /pauseTask must be true or false/);
+  assert.throws(() => new Postpone({ delayMs: 86_400_001, pauseKey: true }), /from 0 to 86400000/);
+  assert.throws(() => new Postpone({ delayMs: 1, pauseKey: "acme" }), /pauseKey must be true or false/);
+  assert.throws(() => new Postpone({ delayMs: 1, pauseKey: true, pauseTask: true }), /cannot be combined/);
 });
 
-test("a plain worker refuses pauseTask", async (t) => {
-  const topic = await newTopic({ max_attempts: 1 });
-  const { id } = await client.publish(topic, 1);
-  let calls = 0;
-  await drain(t, topic, () => ++calls === 1 && Promise.reject(new Postpone({ delayMs: 1, pauseTask: true })));
-  assert.match((await client.job(id)).last_error, /only a task can use pauseTask/);
-});
+for (const option of ["pauseTask", "pauseKey"]) {
+  test(`a plain worker refuses ${option}`, async (t) => {
+    const topic = await newTopic({ max_attempts: 1 });
+    const { id } = await client.publish(topic, 1);
+    let calls = 0;
+    await drain(t, topic, () => ++calls === 1 && Promise.reject(new Postpone({ delayMs: 1, [option]: true })));
+    assert.match((await client.job(id)).last_error, new RegExp(`only a task can use ${option}`));
+  });
+}
 
 test("a client pauses for a duration", async (t) => {
   const topic = await newTopic();

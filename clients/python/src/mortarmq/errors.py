@@ -137,13 +137,22 @@ class Postpone(Exception):
 
     Args:
         pause_task: For a task: no worker starts any of its jobs for `delay`, which may then be up to 24 hours.
+        pause_key: As `pause_task`, but only for the jobs with this job's key, such as those of one customer.
     """
 
-    def __init__(self, delay: Duration, *, pause_task: bool = False) -> None:
-        if not isinstance(pause_task, bool):
-            raise TypeError("pause_task must be True or False; the pause lasts for `delay`")
-        self.delay = _checked_delay(delay, _PAUSE_MAX if pause_task else _POSTPONE_DELAY_MAX)
+    # An error that a step has saved may have no such attribute.
+    pause_key = False
+
+    def __init__(self, delay: Duration, *, pause_task: bool = False, pause_key: bool = False) -> None:
+        for name, flag in (("pause_task", pause_task), ("pause_key", pause_key)):
+            if not isinstance(flag, bool):
+                raise TypeError(f"{name} must be True or False; the pause lasts for `delay`")
+        if pause_task and pause_key:
+            raise TypeError("pause_key cannot be combined with pause_task, which pauses every key")
+
+        self.delay = _checked_delay(delay, _PAUSE_MAX if pause_task or pause_key else _POSTPONE_DELAY_MAX)
         self.pause_task = pause_task
+        self.pause_key = pause_key
         super().__init__(self.delay)
 
 

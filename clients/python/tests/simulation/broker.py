@@ -32,7 +32,7 @@ class Broker:
         lease = next((it for it in self.leases.values() if it["id"] in words), None)
         match verb:
             case "enqueue":
-                flags = dict.fromkeys(words[1:], True)
+                flags = dict.fromkeys(words[1:], True) | {"key": options.get("key")}
                 self._ready.append({"id": words[0], "topic": options.get("task", "plain"), "attempt": 1} | flags)
             case "cancel":
                 lease["canceled"] = True
@@ -136,4 +136,5 @@ def describe(item):
     words = [item["action"], item["receipt_handle"].partition(":")[0]]
     words += re.findall(r"^\w+|SIG[A-Z]+", item.get("reason", ""))
     words += [f"{name}={item[name]}" for name in ("delay_ms", "step") if name in item]
-    return " ".join(words + [name for name in ("result", "result_error", "pause", "until") if name in item])
+    flags = ("result", "result_error", "pause", "pause_key", "until")
+    return " ".join(words + [name for name in flags if name in item])

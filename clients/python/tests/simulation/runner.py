@@ -112,5 +112,6 @@ def settlement_of(words, options):
         int(options["delay_ms"]) if "delay_ms" in options else None,
         "1" if "result" in flags else None,
         "pause" in flags,
+        "pause_key" in flags,
         ("child",) if "until" in flags else (),
     )

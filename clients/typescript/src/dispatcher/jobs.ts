@@ -21,10 +21,14 @@ export interface TaskState extends TaskInfo {
   starts: number;
   /** The number of its jobs that ask to pause it, until the broker has their settlements. */
   pauses: number;
-  /** When the broker last confirmed a pause. */
-  pausedAt: number;
   /** Whether its last settlement or renewal failed temporarily, as when its shard is down. */
   isUnavailable: boolean;
+}
+
+/** The jobs that a postponement keeps from starting: those of a task, or only those with a key. */
+export interface Pause {
+  task: TaskState;
+  key: string | undefined;
 }
 
 /** One attempt of a job. Its times are by `performance.now`. */
@@ -109,6 +113,10 @@ export class Job {
     return subjectOf(this.fields);
   }
 
+  isCoveredBy({ task, key }: Pause): boolean {
+    return task === this.task && (key === undefined || key === this.fields.key);
+  }
+
   stopRenewing(): void {
     this.#shared.ended[this.#index] = 1;
   }
@@ -135,11 +143,13 @@ export class Jobs {
   promised = 0;
   /** The ids of the jobs that must run alone, oldest first. */
   readonly #suspects = new Set<string>();
-  /** The sum of `pauses` of all tasks. */
-  #pauses = 0;
+  /** The pauses that jobs ask for, until the broker has their settlements. */
+  readonly #pauses = new Map<Job, Pause>();
+  /** The results of `watchPauses` for the requests in flight. */
+  readonly #watches = new Set<Pause[]>();
 
   constructor(tasks: readonly TaskInfo[]) {
-    const initial = { unfinished: 0, waiting: 0, starts: 0, pauses: 0, pausedAt: -Infinity, isUnavailable: false };
+    const initial = { unfinished: 0, waiting: 0, starts: 0, pauses: 0, isUnavailable: false };
     const states = tasks.map((task) => ({ ...task, ...initial }));
     this.tasks = new Map(states.map((task) => [task.name, task]));
     this.plain = states.find((task) => task.isPlain);
@@ -149,9 +159,9 @@ export class Jobs {
     return this.held.size - this.finished.size;
   }
 
-  /** Whether the pause of any task waits for the broker. */
+  /** Whether the pause of any task or key waits for the broker. */
   get hasPause(): boolean {
-    return this.#pauses > 0;
+    return this.#pauses.size > 0;
   }
 
   add(job: Job): void {
@@ -171,11 +181,24 @@ export class Jobs {
     if (isFatal(job.fields, settlement)) job.fatalError = (settlement.reason ?? "").split(/\n +at /)[0];
     this.move(job, "finished");
     if (settlement.action === "committed") this.remove(job);
-    if (!settlement.pause) return;
+    if (!settlement.pause && !settlement.pause_key) return;
 
-    job.task.pauses++;
-    this.#pauses++;
-    for (const queued of this.queued) if (queued.task === job.task) this.finish(queued, RELEASE);
+    const pause = { task: job.task, key: settlement.pause_key && job.fields.key };
+    this.#pauses.set(job, pause);
+    if (pause.key === undefined) job.task.pauses++;
+    for (const watch of this.#watches) watch.push(pause);
+    for (const queued of this.queued) if (queued.isCoveredBy(pause)) this.finish(queued, RELEASE);
+  }
+
+  /** The pauses that the jobs of a request that begins now may have come before. The list grows until `unwatchPauses`. */
+  watchPauses(): Pause[] {
+    const watch = [...this.#pauses.values()];
+    this.#watches.add(watch);
+    return watch;
+  }
+
+  unwatchPauses(watch: Pause[]): void {
+    this.#watches.delete(watch);
   }
 
   recordUnanswered(job: Job, key: number, beganAt: number, writes: Write[]): void {
@@ -200,11 +223,13 @@ export class Jobs {
     if (job.writes.length === 0) this.writing.delete(job);
   }
 
-  /** Records that the broker has answered the settlement of a job that has asked for a pause. */
-  confirmPause({ task }: Job, now: number): void {
-    task.pauses--;
-    this.#pauses--;
-    task.pausedAt = now;
+  /** Records that the broker has answered the settlement of a job, which may have asked for a pause. */
+  confirmPause(job: Job): void {
+    const pause = this.#pauses.get(job);
+    if (!pause) return;
+
+    this.#pauses.delete(job);
+    if (pause.key === undefined) job.task.pauses--;
   }
 
   /** Forgets a finished job whose lease has ended. */

@@ -18,7 +18,7 @@ import { Conditions } from "./conditions.js";
 import { Declarer, type Declaration } from "./declarer.js";
 import type { Dispatcher } from "./dispatcher.js";
 import { Intake } from "./intake.js";
-import type { Job, Jobs } from "./jobs.js";
+import type { Job, Jobs, Pause } from "./jobs.js";
 import type { Log } from "./log.js";
 import { CANCELLATION_MS, RELEASE, type Interruption } from "./protocol.js";
 import { Renewer } from "./renewer.js";
@@ -234,22 +234,23 @@ export class Lanes {
 
   /** Keeps the slots of a request until its jobs are placed. */
   async #ask(receive: Receive, request: Promise<WorkResponse>): Promise<WorkResponse> {
-    const sentAt = performance.now();
+    const pauses = this.#jobs.watchPauses();
     const promised = receive.wait_ms > 0 ? 0 : receive.max;
     this.#jobs.asked += receive.max;
     this.#jobs.promised += promised;
     try {
       const response = await request;
-      this.#accept(response, sentAt);
+      this.#accept(response, pauses);
       return response;
     } finally {
+      this.#jobs.unwatchPauses(pauses);
       this.#jobs.asked -= receive.max;
       this.#jobs.promised -= promised;
       this.changed();
     }
   }
 
-  #accept({ jobs, errors, limit }: WorkResponse, sentAt: number): void {
+  #accept({ jobs, errors, limit }: WorkResponse, pauses: Pause[]): void {
     const now = performance.now();
     if (jobs[0]) {
       this.#latest = { jobs, at: now };
@@ -263,7 +264,7 @@ export class Lanes {
       // An operator may have shortened the declared lease.
       this.#recordLease(job.fields);
       // The response to a request from before a pause can arrive after the pause is confirmed.
-      const mayBePaused = job.task.pauses > 0 || sentAt < job.task.pausedAt;
+      const mayBePaused = pauses.some((pause) => job.isCoveredBy(pause));
       if (this.#isStopping || mayBePaused || now >= job.deadline) this.#jobs.finish(job, RELEASE);
       else this.#dispatcher.place(job, now);
     }
@@ -321,7 +322,7 @@ export class Lanes {
   /** Lets the short jobs of one response share a request. */
   async #linger(): Promise<void> {
     const { jobs, at } = this.#latest;
-    // Other workers keep starting the jobs of a task until the broker has its pause.
+    // Other workers keep starting the jobs that a pause covers until the broker has it.
     const isComplete = (): boolean => this.#jobs.hasPause || !jobs.findLast((job) => job.state !== "finished");
     do {
       if (isComplete() || performance.now() - at > LINGER_MAX_MS) break;
@@ -375,7 +376,7 @@ export class Lanes {
     job.task.isUnavailable = isTemporary(outcome);
     job.mayBeSettled ||= job.task.isUnavailable;
     if (job.task.isUnavailable) return true;
-    if (details.pause) this.#jobs.confirmPause(job, performance.now());
+    this.#jobs.confirmPause(job);
 
     if (status !== 204 && status !== 404 && status !== 410) {
       const level = details.result === undefined ? "warn" : "error";

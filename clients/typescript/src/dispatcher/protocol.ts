@@ -49,6 +49,8 @@ export interface Settlement {
   delay_ms?: number;
   /** With `postpone`: the whole task pauses for `delay_ms`. */
   pause?: true;
+  /** With `postpone`: the jobs with the same key wait for `delay_ms`. */
+  pause_key?: true;
   /** With `postpone`: the job runs early once the jobs with these ids have ended. */
   until?: string[];
   /** With `postpone`: the job runs early once it gets a signal. */

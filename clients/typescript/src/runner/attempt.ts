@@ -21,6 +21,8 @@ import { Stoppable } from "./stoppable.js";
 export interface Work extends TaskInfo {
   /** Whether one of its jobs blocks or supersedes another with the same key. */
   hasExclusiveKeys?: boolean;
+  isUnique?: boolean;
+  isFair?: boolean;
   codec: Codec;
   middleware: readonly Middleware[];
   /** The application's functions that `call` calls. */
@@ -95,6 +97,10 @@ export class Attempt extends Stoppable {
     this.leaseEndsAt = leaseEndsAt;
     this.urls = urls;
     this.#services = services;
+  }
+
+  get log(): Log {
+    return this.#services.log;
   }
 
   get hasReturned(): boolean {

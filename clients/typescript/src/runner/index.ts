@@ -14,7 +14,7 @@ import { ackOf, checkOneOutput, commit, outputOf } from "./commit.js";
 import { summarize } from "./failure.js";
 import { findMistake, isOutage, OUTAGE_PAUSE_MS } from "./handler.js";
 import { surround, type Middleware } from "./middleware.js";
-import { isPlannedRetry, settleError } from "./settlement.js";
+import { isPlannedRetry, refusalOfPause, settleError } from "./settlement.js";
 import { Starter } from "./starter.js";
 
 export interface RunnerOptions extends Services {
@@ -118,7 +118,7 @@ export class Runner {
     try {
       settlement = await surround(this.#outermost, attempt.job, process);
     } catch (error) {
-      settlement = await this.#settleFailure(attempt, error);
+      settlement = await this.#settleFailure(attempt, refusalOfPause(attempt, error) ?? error);
       if (attempt.programs) await attempt.programs.end();
     }
     this.#finish(attempt, settlement as Settlement);

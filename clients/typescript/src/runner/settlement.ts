@@ -34,7 +34,10 @@ export function settleError({ fields: job, task }: Attempt, error: unknown, log:
   try {
     const { action, delay_ms } = failureSettlement(error, "");
     if (delay_ms !== undefined && !(Number.isSafeInteger(delay_ms) && delay_ms >= 0)) throw new RangeError();
-    if (error instanceof Postpone) return { action, delay_ms, pause: error.pauseTask && delay_ms ? true : undefined };
+    if (error instanceof Postpone) {
+      if (!delay_ms) return { action, delay_ms };
+      return { action, delay_ms, pause: error.pauseTask || undefined, pause_key: error.pauseKey || undefined };
+    }
 
     const reason = task.hidesErrors ? typeOf(error) : describeSafely(() => describeFailure(error));
     const settlement = { action, reason, delay_ms };
@@ -46,6 +49,29 @@ export function settleError({ fields: job, task }: Attempt, error: unknown, log:
     log.failure(job, settlement, UNDESCRIBABLE);
     return settlement;
   }
+}
+
+/** Replaces a `pauseKey` that would hold no customer's jobs. The broker would merely postpone the job. */
+export function refusalOfPause(attempt: Attempt, error: unknown): TypeError | undefined {
+  const problem = pausesKey(error) && findKeyProblem(attempt);
+  if (!problem) return undefined;
+  return new TypeError(`${problem}; use pauseTask, or postpone only this job`, { cause: error });
+}
+
+/** Even `instanceof` throws for some values, such as a revoked proxy. */
+function pausesKey(error: unknown): boolean {
+  try {
+    return error instanceof Postpone && error.pauseKey === true;
+  } catch {
+    return false;
+  }
+}
+
+function findKeyProblem({ fields, task }: Attempt): string | undefined {
+  if (fields.dead_letter) return "an onDead handler cannot use pauseKey";
+  if (task.isUnique) return "a unique or debounced task cannot use pauseKey, because its key names one job";
+  if (!task.isFair) return "a task with fair: false cannot use pauseKey";
+  return fields.key ? undefined : "pauseKey needs a job with a key, as from `enqueue(input, { key })`";
 }
 
 /** Whether a function has thrown the error to run again later, and will. */

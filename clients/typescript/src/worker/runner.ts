@@ -161,6 +161,7 @@ export class HandlerRunner {
     if (this.#running.signal.aborted || (stopReason && !(stopReason instanceof HandlerTimeoutError))) return RELEASE;
 
     if (error instanceof Postpone && error.pauseTask) error = new TypeError(PAUSE_PROBLEM, { cause: error });
+    if (error instanceof Postpone && error.pauseKey) error = new TypeError(KEY_PAUSE_PROBLEM, { cause: error });
     if (isVerdict(error)) return failureSettlement(error, storable(error.message));
 
     logger.error(`mortarmq: the handler failed for ${topic} ${partition}:${sequence}, attempt ${attempt}`, error);
@@ -193,5 +194,6 @@ function storable(reason: string): string {
 }
 
 const PAUSE_PROBLEM = "only a task can use pauseTask; call `client.pause(topic, { durationMs })` before you postpone";
+const KEY_PAUSE_PROBLEM = "only a task can use pauseKey; in a handler, postpone each message of the key";
 /** In bytes. */
 const REASON_MAX = 1024;

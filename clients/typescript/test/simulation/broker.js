@@ -28,7 +28,7 @@ export class Broker {
     const lease = this.leases.values().find(({ id }) => id === subject);
     if (verb === "enqueue") {
       const fields = Object.fromEntries(flags.map((flag) => [flag, true]));
-      this.#ready.push({ id: subject, topic: options.task ?? "plain", attempt: 1, ...fields });
+      this.#ready.push({ id: subject, topic: options.task ?? "plain", key: options.key, attempt: 1, ...fields });
     } else if (verb === "cancel") lease.canceled = true;
     else if (verb === "revoke") this.leases.delete(lease.receipt_handle);
     else if (verb === "limit") this.#limit = subject === "none" ? undefined : subject;
@@ -133,6 +133,6 @@ function describe(item) {
     item.receipt_handle.split(":")[0],
     ...(item.reason?.match(/^\w+|SIG[A-Z]+/g) ?? []),
     ...["delay_ms", "step"].filter((name) => name in item).map((name) => `${name}=${item[name]}`),
-    ...["result", "result_error", "pause", "until"].filter((name) => name in item),
+    ...["result", "result_error", "pause", "pause_key", "until"].filter((name) => name in item),
   ].join(" ");
 }

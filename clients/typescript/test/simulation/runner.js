@@ -114,7 +114,7 @@ export class Runner {
 }
 
 function settlementOf([action, ...flags], { delay_ms }) {
-  const fields = { result: 1, pause: true, until: ["child"] };
+  const fields = { result: 1, pause: true, pause_key: true, until: ["child"] };
   return {
     action: action === "stopped" ? "release" : action,
     ...(["nack", "dead"].includes(action) && { reason: "Error" }),

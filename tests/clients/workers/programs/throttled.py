@@ -1,4 +1,4 @@
-"""An app whose jobs call an API on loopback, and pause their task when it answers 429. throttled.mjs mirrors it."""
+"""An app whose jobs call an API on loopback, and pause their task or key at a 429. throttled.mjs mirrors it."""
 
 import os
 from contextlib import closing
@@ -10,10 +10,11 @@ app = App()
 
 
 @app.task
-def call(does: str) -> None:
+def call(tenant: str) -> None:
     with closing(HTTPConnection("127.0.0.1", int(os.environ["API_PORT"]))) as connection:
-        connection.request("GET", f"/{os.environ['WORKER']}/{current_job().id}")
+        connection.request("GET", f"/{os.environ['WORKER']}/{tenant}/{current_job().id}")
         response = connection.getresponse()
 
     if response.status == 429:
-        raise Postpone(int(response.headers["Retry-After"]), pause_task=True)
+        pauses_key = os.environ["PAUSE"] == "key"
+        raise Postpone(int(response.headers["Retry-After"]), pause_task=not pauses_key, pause_key=pauses_key)

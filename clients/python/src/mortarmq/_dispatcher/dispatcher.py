@@ -10,7 +10,8 @@
 - A free slot goes first to a job whose wait is over, then to the oldest prefetched one, then to a suspect, and only
   then to a new job.
 - A task that has `on_dead` is asked for jobs only when the broker has responded to its declaration.
-- Once a job has paused its task, no job of that task goes to a runner unless the broker leased it after the pause.
+- Once a job has paused its task or key, no job of that task or key goes to a runner unless the broker leased it after
+  the pause.
 """
 
 import itertools
@@ -27,7 +28,7 @@ from . import protocol
 from .leases import Leases
 from .logs import is_fatal
 from .protocol import BATCH_MAX, LEASE_ENDS_AT, RELEASE, Event, Settlement, TaskInfo, Write, restart_attempts
-from .state import BLOCKED_AFTER, STOP_TIMEOUT, Attempt, RunnerState, StopCause
+from .state import BLOCKED_AFTER, STOP_TIMEOUT, Attempt, Pause, RunnerState, StopCause
 
 _START_TIMEOUT = 1.0
 """A job that its runner has not started in this time is released, for another process or worker."""
@@ -52,8 +53,8 @@ class Receive:
     running: dict[str, int]
     wait_ms: int
     began_at: float
-    paused: set[str] = field(default_factory=set)
-    """The tasks that a job has paused since this request began. Their jobs may have been leased before the pause."""
+    pauses: set[Pause] = field(default_factory=set)
+    """The pauses that the broker had not confirmed when this request began. Its jobs may have come before them."""
 
 
 class Dispatcher(ABC):
@@ -130,6 +131,7 @@ class Dispatcher(ABC):
         self._requested += count
         self._promised += 0 if poll_wait else count
         receive = Receive(topics, count, dict(self._running), milliseconds("wait", poll_wait or 0), now)
+        receive.pauses.update(self.leases.pausing.values())
         self._receives.add(receive)
         return receive
 
@@ -154,7 +156,8 @@ class Dispatcher(ABC):
         ordinary = []
         for message in messages:
             attempt = self._hold(message, receive.began_at)
-            if self.is_stopping or attempt.task.name in receive.paused or now >= attempt.lease_ends_at:
+            may_be_paused = any(pause.covers(attempt) for pause in receive.pauses)
+            if self.is_stopping or may_be_paused or now >= attempt.lease_ends_at:
                 self._finish(attempt, RELEASE)
             elif message.get("isolated") or message["id"] in self._suspect_ids:
                 self._queue_suspect(attempt)
@@ -289,7 +292,8 @@ class Dispatcher(ABC):
 
     def _topics(self) -> list[str]:
         excluded = {name for name, count in self._waiting.items() if count >= self._waiting_max()}
-        excluded.update(self.undeclared, (attempt.task.name for attempt in self.leases.pausing))
+        # The pause of a key must not delay the task's other keys.
+        excluded.update(self.undeclared, (pause.task for pause in self.leases.pausing.values() if pause.key is None))
         if self._unanswered or self.leases.writing:
             excluded.update(self._tasks_behind_broker())
         if len(self.leases.retries) > BATCH_MAX:
@@ -431,14 +435,14 @@ class Dispatcher(ABC):
         elif self._suspect_ids and settlement.action != "release" and not attempt.is_stuck:
             self._suspect_ids.pop(attempt.id, None)
         self._finish(attempt, settlement)
-        if settlement.pauses_task:
-            self._hold_back(attempt.task)
+        if pause := self.leases.pausing.get(attempt):
+            self._hold_back(pause)
 
-    def _hold_back(self, task: TaskInfo) -> None:
-        """Keeps the jobs that the broker has leased before the pause of their task from starting."""
+    def _hold_back(self, pause: Pause) -> None:
+        """Keeps the jobs that the broker has leased before their pause from starting."""
         for receive in self._receives:
-            receive.paused.add(task.name)
-        self._release_unsent(attempt for attempt in self.leases.held if attempt.task is task)
+            receive.pauses.add(pause)
+        self._release_unsent(filter(pause.covers, self.leases.held))
 
     def _release_unsent(self, attempts: Iterable[Attempt]) -> None:
         for attempt in list(attempts):

@@ -214,7 +214,7 @@ class Lanes:
             self._settle_batch(batch, receive)
 
     def _is_batch_complete(self) -> bool:
-        """A pause never lingers, because other workers start jobs of its task until the broker has it."""
+        """A pause never lingers, because other workers start the jobs that it covers until the broker has it."""
         leases = self._leases
         return not self._dispatcher.busy_slots or len(leases.settlements) >= BATCH_MAX or bool(leases.pausing)
 

@@ -7,7 +7,7 @@ from typing import Any
 from .._retry import encode_json, is_temporary
 from .logs import is_fatal
 from .protocol import ACK, BATCH_MAX, RELEASE, Settlement
-from .state import Attempt, StopCause
+from .state import Attempt, Pause, StopCause
 
 type Result = Mapping[str, Any]
 """The broker's response to one settlement or renewal."""
@@ -30,8 +30,8 @@ class Leases:
         """As `settlements`, for the failing tasks."""
         self.failing_tasks: dict[str, str] = {}
         """With the error of the last item."""
-        self.pausing: set[Attempt] = set()
-        """Those whose settlement pauses their task, until the broker has responded to it."""
+        self.pausing: dict[Attempt, Pause] = {}
+        """The attempts whose settlement pauses their task or key, until the broker has responded to it."""
         self.writing: dict[Attempt, None] = {}
         """Those whose settlement waits until the broker has taken or refused their `writes`."""
         self._deferred: list[Attempt] = []
@@ -40,8 +40,8 @@ class Leases:
         attempt.settlement = settlement
         if is_fatal(attempt.message, settlement):
             attempt.fatal_error = attempt.fatal_error or (settlement.reason or "").partition("\n")[0]
-        if settlement.pauses_task:
-            self.pausing.add(attempt)
+        if settlement.pauses:
+            self.pausing[attempt] = Pause(attempt.task.name, attempt.message["key"] if settlement.pauses_key else None)
         if settlement.action == "committed":
             del self.held[attempt]
             # Another attempt may have acked the job first, with another result.
@@ -102,7 +102,7 @@ class Leases:
 
         settlement = attempt.settlement
         assert settlement is not None
-        self.pausing.discard(attempt)
+        self.pausing.pop(attempt, None)
         if result["status"] in (404, 410):
             if settlement.action == "ack" and not (result.get("acked") or result.get("canceled")):
                 attempt.log.warning("lost its lease before its ack, so it may run again")

@@ -42,10 +42,16 @@ class Settlement(NamedTuple):
     """Encoded as JSON."""
     pauses_task: bool = False
     """For a postponement, whether all jobs of the task wait for its delay."""
+    pauses_key: bool = False
+    """For a postponement, whether the jobs with the same key wait for its delay."""
     until: tuple[str, ...] = ()
     """For a postponement, the jobs whose end wakes this one early."""
     on_signal: bool = False
     """For a postponement, whether a signal wakes the job early."""
+
+    @property
+    def pauses(self) -> bool:
+        return self.pauses_task or self.pauses_key
 
 
 ACK = Settlement("ack")
@@ -64,6 +70,8 @@ class TaskInfo(NamedTuple):
     """Whether a framework announces the outcome of each attempt, so that each needs a `Conclude`."""
     group: str | None = None
     """Is set if the task stands for the handler of a plain worker."""
+    is_fair: bool = True
+    is_unique: bool = False
 
     @property
     def is_on_dead(self) -> bool:

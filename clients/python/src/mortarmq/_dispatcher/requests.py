@@ -76,7 +76,7 @@ def settlement_item(attempt: Attempt) -> str:
     if attempt.settlement is ACK:
         return _item(attempt, "ack") + "}"
 
-    action, reason, delay_ms, result, pauses_task, until, on_signal = attempt.settlement
+    action, reason, delay_ms, result, pauses_task, pauses_key, until, on_signal = attempt.settlement
     item = _item(attempt, action)
     if reason:
         item += f',"{"result_error" if action == "ack" else "reason"}":{encode_json(reason)}'
@@ -86,6 +86,8 @@ def settlement_item(attempt: Attempt) -> str:
         item += f',"result":{result}'
     if pauses_task:
         item += ',"pause":true'
+    if pauses_key:
+        item += ',"pause_key":true'
     if until:
         item += f',"until":{encode_json(until)}'
     if on_signal:

@@ -5,7 +5,7 @@ import math
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from itertools import chain
-from typing import Any, Literal
+from typing import Any, Literal, NamedTuple
 
 from .logs import JobLog
 from .protocol import NO_STEP, Command, Conclude, Conclusion, Settlement, TaskInfo, Write
@@ -18,6 +18,17 @@ BLOCKED_LEASES_MAX = 5
 """A block of this many lease lengths counts as a hang, unless a timeout allows more."""
 
 type StopCause = Literal["timeout", "cancel", "lost lease", "grace"]
+
+
+class Pause(NamedTuple):
+    """The jobs that a postponement keeps from starting."""
+
+    task: str
+    key: str | None
+    """`None` stands for all jobs of the task."""
+
+    def covers(self, attempt: Attempt) -> bool:
+        return attempt.task.name == self.task and self.key in (None, attempt.message.get("key"))
 
 
 @dataclass(slots=True, eq=False)

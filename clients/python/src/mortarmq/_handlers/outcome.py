@@ -24,6 +24,8 @@ def settlement_of(message: Delivery, error: BaseException, fail: Callable[[BaseE
 
     if isinstance(error, Postpone) and error.pause_task:
         error = TypeError("only a task can use pause_task; in a handler, call `client.pause` with a `duration`")
+    if isinstance(error, Postpone) and error.pause_key:
+        error = TypeError("only a task can use pause_key; in a handler, postpone each message of the key")
     if isinstance(error, Postpone):
         return Settlement("postpone", delay_ms=milliseconds("delay", error.delay))
     if isinstance(error, Reject):

@@ -15,7 +15,7 @@ from .._dispatcher.protocol import GROUP, Settlement
 from .._dispatcher.state import Attempt
 from ..client import Client
 from ..errors import JobConflictError, NotFoundError
-from ..views import Job, JobFilter
+from ..views import Group, Job, JobFilter
 from ._declaration import declaration_of
 from ._local import LocalWorker
 from ._registry import Registry
@@ -27,7 +27,7 @@ from ._status import has_ended, read_jobs
 _REPEATS_MAX = 1000
 """The highest `max_attempts`. A job that runs more often without success probably never ends."""
 _PAUSE_REPEATS = 10
-"""The repeats that a pause of the task counts as, so that a mock that always throttles fails its test in seconds."""
+"""The repeats that a pause counts as, so that a mock that always throttles fails its test in seconds."""
 _SKIPS_MAX = 1000
 """Ends a chain of delayed jobs, in which each enqueues the next."""
 _BATCH_MAX = 1000
@@ -66,7 +66,7 @@ class _Dispatcher(LocalDispatcher):
             return
 
         self._runs[attempt.id] += 1
-        self._repeats[attempt.id] += _PAUSE_REPEATS if settlement.pauses_task else 1
+        self._repeats[attempt.id] += _PAUSE_REPEATS if settlement.pauses else 1
         if self._repeats[attempt.id] > _REPEATS_MAX:
             task, job_id = identify(attempt.message)
             subject = f"{task}: {'on_dead for ' if attempt.task.is_on_dead else ''}the job {job_id}"
@@ -215,11 +215,18 @@ def _blocked_by_signals(registry: Registry) -> set[str]:
 
 
 def _skip_pauses(client: Client, tasks: Collection[str]) -> bool:
-    """Ends the pauses that have a duration, and returns whether there were any."""
-    paused = [name for name in tasks if "resumes_in_ms" in client.get_group(name, GROUP)]
+    """Ends the pauses of tasks and keys that have a duration, and returns whether there were any."""
+    paused = [name for name in tasks if _has_timed_pause(client.get_group(name, GROUP))]
     for name in paused:
         client.resume(name, GROUP)
     return bool(paused)
+
+
+def _has_timed_pause(group: Group) -> bool:
+    # A resume for the sake of a key would also end a pause without a duration.
+    if group.get("paused"):
+        return "resumes_in_ms" in group
+    return any(wait["reason"] == "key_paused" for wait in group.get("waiting", []))
 
 
 def _has_due_jobs(client: Client, topic: str) -> bool:

@@ -148,9 +148,9 @@ function hasNothingDue(
   if (in_flight > waitingJobs) return false;
   if (depth === scheduled + in_flight || paused) return true;
 
-  // The remaining jobs may wait behind a retry or a suspended job of their key.
+  // The remaining jobs may wait behind a retry or a suspended job of their key, or for its pause.
   const reasons = waiting.map(({ reason }) => reason).filter((reason) => reason !== "backoff" && reason !== "delayed");
-  return reasons.length > 0 && reasons.every((reason) => reason === "key_order" || reason === "unique_job");
+  return reasons.length > 0 && reasons.every((reason) => KEY_REASONS.includes(reason));
 }
 
 /** Returns the first job that was delayed. A job that waits for others, or for ever, would only wait again. */
@@ -169,13 +169,16 @@ async function skipDelaysOf(client: Client, topic: string, waits: Waits): Promis
   return jobs[0];
 }
 
-/** Returns whether the task had a pause with a duration. */
+/** Returns whether the task or any of its keys had a pause with a duration. */
 async function skipPause(client: Client, topic: string): Promise<boolean> {
-  const isTimed = typeof (await client.getGroup(topic)).resumes_in_ms === "number";
+  const { paused, resumes_in_ms, waiting = [] } = await client.getGroup(topic);
+  // A resume for the sake of a key would also end a pause without a duration.
+  const isTimed = paused ? typeof resumes_in_ms === "number" : waiting.some(({ reason }) => reason === "key_paused");
   if (isTimed) await client.resume(topic);
   return isTimed;
 }
 
+const KEY_REASONS = ["key_order", "unique_job", "key_paused"];
 const INTERVAL_MS = 10;
 const BULK_MAX = 1000;
 /** Ends a chain of delayed jobs, in which each enqueues the next. */

@@ -16,7 +16,7 @@ import { Runner, type RunnerOptions } from "../../runner/index.js";
 import { persist } from "../../runner/persist.js";
 import { Standby } from "../../standby/index.js";
 import { findPacked, validate } from "../input.js";
-import { GROUP, hasExclusiveKeys } from "../options.js";
+import { GROUP, hasExclusiveKeys, isUnique } from "../options.js";
 import type { Registry } from "../registry.js";
 import { Steps } from "../steps/attempt.js";
 import { LeasedJob } from "../steps/leased.js";
@@ -272,6 +272,8 @@ function workOf(client: Client, { middleware }: Registry, task: Definition, log:
   return {
     ...infoOf(task),
     hasExclusiveKeys: hasExclusiveKeys(options),
+    isUnique: isUnique(options),
+    isFair: options.fair ?? true,
     codec,
     middleware,
     functions,

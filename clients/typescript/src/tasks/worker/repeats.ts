@@ -6,12 +6,12 @@ export class Repeats {
   readonly #counts = new Map<string, { runs: number; repeats: number }>();
 
   /** Counts a finished attempt, and returns an error if its job has had too many. */
-  count(job: JobFields, { action, pause }: Settlement): Error | undefined {
+  count(job: JobFields, { action, pause, pause_key }: Settlement): Error | undefined {
     if (action === "ack" || action === "committed") return undefined;
 
     const counts = this.#counts.getOrInsert(job.id, { runs: 0, repeats: 0 });
     counts.runs++;
-    counts.repeats += pause ? PAUSE_REPEATS : 1;
+    counts.repeats += (pause ?? pause_key) ? PAUSE_REPEATS : 1;
     if (counts.repeats <= REPEATS_MAX) return undefined;
 
     const problem = `has run ${counts.runs} times without success; does it postpone itself or fail forever?`;
@@ -21,5 +21,5 @@ export class Repeats {
 
 /** The broker's limit on `max_attempts`. */
 const REPEATS_MAX = 1000;
-/** The repeats that a pause of the task counts as, so that a mock that always throttles fails its test in seconds. */
+/** The repeats that a pause counts as, so that a mock that always throttles fails its test in seconds. */
 const PAUSE_REPEATS = 10;

@@ -7,6 +7,7 @@ from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from contextvars import copy_context
+from typing import cast
 
 from ..._dispatcher.protocol import ACK, RELEASE, STOPPED, VALUE_BYTES_MAX, Action, Settlement
 from ..._durations import milliseconds
@@ -122,6 +123,7 @@ class Outcomes:
         return ack._replace(action="committed") if settlement.action == "committed" else settlement
 
     def _failure(self, execution: Execution, error: BaseException) -> Settlement:
+        error = _refusal_of_pause(execution, error) or error
         settlement = self._settlement_of(execution, error)
         self._stop_if_asked(execution, error)
         return settlement
@@ -154,7 +156,7 @@ class Outcomes:
             if isinstance(error, SetupError):
                 self._fail(error)
                 return RELEASE
-            return _postpone(execution, error) if isinstance(error, Postpone) else _charge(execution, error)
+            return _postpone(error) if isinstance(error, Postpone) else _charge(execution, error)
         except BaseException:
             nack = Settlement("nack", _reason(execution, error, summarize))
             with suppress(BaseException):
@@ -211,9 +213,35 @@ def _ack(execution: Execution, result: object) -> Settlement:
     return Settlement("ack", result=text)
 
 
-def _postpone(execution: Execution, postponement: Postpone) -> Settlement:
-    delay_ms = milliseconds("delay", postponement.delay)
-    return Settlement("postpone", delay_ms=delay_ms, pauses_task=postponement.pause_task and delay_ms > 0)
+def _refusal_of_pause(execution: Execution, error: BaseException) -> TypeError | None:
+    """Replaces a `pause_key` that would hold no customer's jobs. The broker would merely postpone the job."""
+    # `isinstance` could run code of the exception.
+    if not issubclass(type(error), Postpone) or not cast(Postpone, error).pause_key:
+        return None
+
+    task = execution.routine.info
+    if task.is_on_dead:
+        problem = "an on_dead handler cannot use pause_key"
+    elif task.is_unique:
+        problem = "a unique or debounced task cannot use pause_key, because its key names one job"
+    elif not task.is_fair:
+        problem = "a task with fair=False cannot use pause_key"
+    elif not execution.message.key:
+        problem = "pause_key needs a job with a key, as from `options(key=...)`"
+    else:
+        return None
+
+    refusal = TypeError(f"{problem}; use pause_task, or postpone only this job")
+    refusal.__cause__ = error
+    return refusal
+
+
+def _postpone(postponement: Postpone) -> Settlement:
+    if (delay_ms := milliseconds("delay", postponement.delay)) == 0:
+        return Settlement("postpone", delay_ms=0)
+    return Settlement(
+        "postpone", delay_ms=delay_ms, pauses_task=postponement.pause_task, pauses_key=postponement.pause_key
+    )
 
 
 def _charge(execution: Execution, error: BaseException) -> Settlement:
