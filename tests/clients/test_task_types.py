@@ -12,7 +12,7 @@ from typing import assert_type
 from uuid import UUID, uuid4
 
 from django.tasks import Task as DjangoTask
-from mortarmq.tasks import App, Job, Progress, step
+from mortarmq.tasks import App, Job, Progress, Schedule, step
 
 app = App()
 
@@ -27,6 +27,22 @@ async def names() -> list[str]: return []
 
 @app.task
 def ping() -> None: ...
+
+@app.remote
+def ocr(page: int) -> str: raise NotImplementedError
+
+@app.remote(name="sendMail")
+async def mail(to: str) -> bool: raise NotImplementedError
+
+assert_type(ocr.enqueue(1), Job[str])
+assert_type(mail.enqueue_many(["a"]), list[Job[bool]])
+assert_type(step.map("c", ocr, [1]), list[Job[str]])
+assert_type(ocr.options(key="k").schedule("anna", "@daily", "UTC", page=1), Schedule)
+assert_type(resize.get_schedule("anna"), Schedule | None)
+ocr(1)  # type: ignore[operator]
+ocr.enqueue("1")  # type: ignore[arg-type]
+ocr.schedule("anna", "@daily", "UTC", "1")  # type: ignore[arg-type]
+app.remote(unique=True)  # type: ignore[call-overload]
 
 assert_type(resize(uuid4(), 1), str)
 assert_type(resize.enqueue(uuid4(), width=200), Job[str])

@@ -99,6 +99,39 @@ def test_job_waits_for_the_commit(tasks, queues, run, signals, database):
     assert tasks.echo.get_backend().job(result.id).result(30) == 1
 
 
+def test_remote_needs_the_broker_only_for_its_first_job(app, unsent, no_senders, monkeypatch):
+    @app.remote
+    def ocr(page: int) -> None: ...
+
+    def commit(page):
+        with transaction.atomic():
+            ocr.enqueue(page)
+
+    commit(1)
+    with closing(App()) as workers:
+        workers.task(lambda page: None, name="ocr", unique=True)
+        workers.drain()
+    monkeypatch.setattr("mortarmq.tasks._remote.TERMS_AGE_MAX", 0)
+    monkeypatch.setattr("mortarmq.tasks._topic._REFRESH_TIMEOUT", 120)
+    with monkeypatch.context() as patch:
+        patch.setattr(Client, "_send", lambda *_: pytest.fail("the transaction waits for the broker"))
+        commit(2)
+
+    outbox("background")._Thread("default")._send(is_last=False)
+    commit(3)
+    assert ["mortarmq-unique" in row.message for row in unsent()] == [True]
+    assert ocr.enqueued() == [{"page": 2}, {"page": 3}]
+
+
+def test_schedule_cannot_join_a_transaction(note):
+    with transaction.atomic():
+        with pytest.raises(RuntimeError, match="after the commit"):
+            note.schedule("early", "@daily", "UTC", 1)
+        note.options(immediate=True).schedule("immediate", "@daily", "UTC", 1)
+        transaction.on_commit(lambda: note.schedule("late", "@daily", "UTC", 1))
+    assert [it.name for it in note.schedules()] == ["immediate", "late"]
+
+
 def test_rollback_drops_only_its_jobs(tasks, run, framework):
     with rolled_back("postgres"):
         dropped = [tasks.echo.enqueue(1)]

@@ -197,7 +197,7 @@ def decode[M: Message](kind: type[M], fields: dict[str, Any], *more: Any) -> M:
     """Reads a message of a response with Base64 payloads. `more` holds the further fields of a subclass."""
     return kind(
         a2b_base64(fields["payload"]),
-        _text(fields, "key") if "key" in fields else None,
+        decode_text(fields, "key") if "key" in fields else None,
         decode_headers(fields),
         fields["topic"],
         fields["partition"],
@@ -212,7 +212,12 @@ def decode[M: Message](kind: type[M], fields: dict[str, Any], *more: Any) -> M:
 
 
 def decode_headers(fields: Mapping[str, Any]) -> dict[str, str]:
-    return {_text(it, "name"): _text(it, "value") for it in fields["headers"]} if "headers" in fields else {}
+    return {decode_text(it, "name"): decode_text(it, "value") for it in fields.get("headers", ())}
+
+
+def decode_text(fields: Mapping[str, Any], name: str) -> str:
+    text: str = fields[name]
+    return a2b_base64(text).decode(errors="surrogateescape") if f"{name}_encoding" in fields else text
 
 
 def decode_delivery(fields: dict[str, Any], group: str) -> Delivery:
@@ -259,11 +264,6 @@ def _with_trace_context(headers: Mapping[str, str] | None) -> Mapping[str, str] 
 
 def _base64(data: bytes | bytearray | memoryview) -> str:
     return b2a_base64(data, newline=False).decode()
-
-
-def _text(fields: dict[str, Any], name: str) -> str:
-    text: str = fields[name]
-    return a2b_base64(text).decode(errors="surrogateescape") if f"{name}_encoding" in fields else text
 
 
 _NOT_JSON = (str, bytes, bytearray, memoryview)

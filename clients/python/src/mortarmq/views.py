@@ -24,6 +24,15 @@ class PartitionStats(TypedDict):
     size_bytes: int
 
 
+class Terms(TypedDict, total=False):
+    """The options of a task that only its producers apply."""
+
+    unique: bool
+    debounce_ms: int
+    defaults: dict[str, str]
+    """By argument, the digest of the default that the derived key leaves out."""
+
+
 class Topic(TopicSummary):
     settings: dict[str, Any]
     sources: dict[str, Source]
@@ -34,6 +43,8 @@ class Topic(TopicSummary):
     """The messages that wait for the topic's first group, if there are any."""
     schema_version: int
     partition_stats: list[PartitionStats]
+    terms: NotRequired[Terms]
+    """Absent until a worker has declared the topic's task."""
 
 
 class Counters(TypedDict):

@@ -289,7 +289,7 @@ def all_pages(request: Request, field: str) -> Operation[list[Any]]:
     items = []
     token = None
     while token != "":
-        page = yield replace(request, query={"limit": _PAGE_MAX, "page_token": token})
+        page = yield replace(request, query={**request.query, "limit": _PAGE_MAX, "page_token": token})
         items += page[field]
         token = page["next_page_token"]
     return items

@@ -9,6 +9,7 @@ from zoneinfo import ZoneInfo
 from .. import views
 from .._durations import Duration, milliseconds
 from .._retry import Request
+from ..errors import ConflictError
 from ..message import Outgoing, Published, encode_batch
 from . import Operation, all_pages, idempotency_header, path, store_once, to_published
 
@@ -29,15 +30,23 @@ def set_schedule(
     """Creates or replaces a schedule, which publishes a message once per occurrence. A repeat changes nothing.
 
     Args:
+        name: Any text of up to 255 bytes without a control character, other than `.` and `..`.
         value: With `key`, `headers`, `ttl` and `priority`, as for `publish`.
         cron: An expression such as "0 9 * * MON-FRI".
         time_zone: The zone of `cron`, such as "Europe/Berlin". Defaults to UTC.
         interval: Seconds between occurrences, in place of `cron`.
     """
     message = Outgoing(value, key=key, headers=headers, ttl=ttl, priority=priority)
-    body = encode_schedule(message, cron=cron, time_zone=time_zone, interval=interval)
-    request = Request("PUT", path(topic, "schedules", name), body=body, final_code="QUOTA_EXCEEDED")
-    return cast(views.Schedule, (yield request))
+    return (yield from put(topic, name, encode_schedule(message, cron=cron, time_zone=time_zone, interval=interval)))
+
+
+def put(topic: str, name: str, body: Mapping[str, object]) -> Operation[views.Schedule]:
+    try:
+        return cast(views.Schedule, (yield Request("PUT", path(topic, "schedules", name), body=body)))
+    except ConflictError as error:
+        if error.code == "QUOTA_EXCEEDED":
+            error.remedy = "Delete the schedules that are no longer needed, or make their messages smaller."
+        raise
 
 
 def encode_schedule(
@@ -57,10 +66,16 @@ def get_schedule(topic: str, name: str) -> Operation[views.Schedule]:
     return cast(views.Schedule, (yield Request("GET", path(topic, "schedules", name))))
 
 
-def schedules(topic: str | None = None) -> Operation[list[views.Schedule]]:
-    """The schedules of a topic, or of all topics on which the credentials have a grant."""
+def schedules(topic: str | None = None, *, prefix: str | None = None) -> Operation[list[views.Schedule]]:
+    """The schedules of a topic, or of all topics on which the credentials have a grant.
+
+    Args:
+        prefix: Lists only the topic's schedules whose names start with this.
+    """
+    if prefix is not None and topic is None:
+        raise TypeError("prefix needs a topic")
     route = "/schedules" if topic is None else path(topic, "schedules")
-    return all_pages(Request("GET", route), "schedules")
+    return all_pages(Request("GET", route, {"prefix": prefix}), "schedules")
 
 
 def delete_schedule(topic: str, name: str) -> Operation[None]:

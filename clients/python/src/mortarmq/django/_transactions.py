@@ -64,6 +64,10 @@ def refuse_hidden(*, is_blocking: bool) -> None:
         raise TransactionManagementError(f"{_HIDDEN}; write `await task.aenqueue(...)`")
 
 
+def is_any_open() -> bool:
+    return any(map(is_in_own_transaction, connections.all(initialized_only=True)))
+
+
 def is_in_transaction(connection: Any) -> bool:
     return bool(connection.in_atomic_block or (connection.connection is not None and not connection.autocommit))
 

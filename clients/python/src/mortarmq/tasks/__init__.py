@@ -18,8 +18,9 @@ from .events import JobEvent
 from .job import Job, JobFailedError, Progress, ResultUnavailableError, SignalResult
 from .listing import DeadJob, ListedJob
 from .middleware import RunningJob, provide
+from .schedule import Schedule
 from .store import DirectoryStore, Store
-from .task import AsyncTask, Enqueuer, OutboxEnqueuer, Task
+from .task import AsyncTask, Enqueuer, OutboxEnqueuer, RemoteTask, Task
 from .worker import TaskWorker
 
 __all__ = [
@@ -36,9 +37,11 @@ __all__ = [
     "Postpone",
     "Progress",
     "Reject",
+    "RemoteTask",
     "ResultUnavailableError",
     "Retry",
     "RunningJob",
+    "Schedule",
     "SignalResult",
     "Store",
     "Task",

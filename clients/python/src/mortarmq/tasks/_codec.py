@@ -12,7 +12,7 @@ from typing import Any, NamedTuple, NoReturn
 from .._handlers.checks import MAY_SKIP
 from .._signatures import annotations_of, signature_of
 from ..message import Publish
-from ._key import canonical, with_sorted_sets
+from ._key import digest_of_default, with_sorted_sets
 from ._plain import Convert, plain_converter, without_alias
 
 
@@ -25,7 +25,13 @@ class Codec:
     """Its methods raise `TypeError` for a value that does not match its annotation."""
 
     def __init__(
-        self, name: str, function: Callable[..., object], provided: Collection[str], *, is_stable: bool = False
+        self,
+        name: str,
+        function: Callable[..., object],
+        provided: Collection[str],
+        *,
+        is_stable: bool = False,
+        sends_defaults: bool = False,
     ) -> None:
         """The parameters that are `provided` by middleware are no arguments. `is_stable` applies to every call."""
         self._name = name
@@ -48,29 +54,32 @@ class Codec:
             else:
                 self._parameters[parameter.name] = converter
 
+        self._defaults = {
+            it.name: it.default
+            for it in self._signature.parameters.values()
+            if it.name not in provided and it.default is not it.empty and not isinstance(it.default, sentinel)
+        }
+        self._sent_defaults = self._defaults if sends_defaults else {}
         self._positional_count = sum(it.kind is it.POSITIONAL_OR_KEYWORD for it in self._signature.parameters.values())
         self._result = _converter(returns | None if hasattr(function, MAY_SKIP) else returns, f"{name}: the result")
 
     def encode_arguments(
         self, args: tuple[object, ...], kwargs: Mapping[str, object], *, is_stable: bool = False
     ) -> dict[str, object]:
-        """Leaves out the defaults, so that those of the worker's version apply.
+        """Leaves out the defaults, so that those of the worker's version apply, unless it `sends_defaults`.
 
         Args:
             is_stable: Whether equal calls need the same bytes in any process, as the broker compares those of a repeat.
         """
         named = dict(zip(self._signature.parameters, args, strict=False), **kwargs)
         self._check_call(args, kwargs, named)
+        if self._sent_defaults:
+            named = self._sent_defaults | named
         encoded = {name: self._convert(name, self._converter_of(name).encode, value) for name, value in named.items()}
         if not (is_stable or self._is_stable):
             return encoded
         names = [name for name in self._parameters | encoded if name in encoded]
         return {name: with_sorted_sets(named[name], encoded[name]) for name in names}
-
-    def without_defaults(self, arguments: Mapping[str, object]) -> dict[str, object]:
-        """Leaves out the arguments that equal their defaults. They must have been encoded with `is_stable`."""
-        defaults = self._defaults
-        return {name: it for name, it in arguments.items() if name not in defaults or canonical(it) != defaults[name]}
 
     def decode_arguments(self, payload: object) -> dict[str, object]:
         if not isinstance(payload, dict):
@@ -86,15 +95,14 @@ class Codec:
         return self._convert(None, self._result.decode, result)
 
     @functools.cached_property
-    def _defaults(self) -> dict[str, str]:
-        defaults = {}
-        for name, parameter in self._signature.parameters.items():
-            if parameter.default is not parameter.empty and name not in self._provided:
-                # No argument can equal a default that has no JSON form, such as a sentinel.
-                with suppress(TypeError):
-                    encoded = self._convert(name, self._parameters[name].encode, parameter.default)
-                    defaults[name] = canonical(with_sorted_sets(parameter.default, encoded))
-        return defaults
+    def default_digests(self) -> dict[str, str]:
+        digests = {}
+        for name, default in self._defaults.items():
+            # No argument can equal a default that has no JSON form.
+            with suppress(TypeError):
+                encoded = self._convert(name, self._parameters[name].encode, default)
+                digests[name] = digest_of_default(with_sorted_sets(default, encoded))
+        return digests
 
     def _check_call(self, args: tuple[object, ...], kwargs: Mapping[str, object], named: Mapping[str, object]) -> None:
         # `bind` takes longer than the conversion, and the usual call has each parameter exactly once.

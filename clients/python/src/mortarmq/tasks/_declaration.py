@@ -61,6 +61,7 @@ def _module_name(name: str) -> str:
 def _describe(registry: Registry, task: Definition, *, sets_schedules: bool) -> dict[str, object]:
     settings = dict(task.settings)
     fields: dict[str, object] = {"topic": task.name, "source": _source(task.function), "settings": settings}
+    fields["terms"] = task.terms.to_declare(task.key_defaults)
     if "max_priority" in settings:
         fields["max_priority"] = settings.pop("max_priority")
     if sets_schedules and "cron" in task.options:
@@ -72,9 +73,10 @@ def _describe(registry: Registry, task: Definition, *, sets_schedules: bool) -> 
 
 def _schedule(task: Definition) -> dict[str, object]:
     payload = task.codec.encode_arguments((), task.options.get("cron_arguments", {}))
-    key = task.derived_key(payload) or (_SCHEDULE_KEY if task.options.get("ordered") else None)
+    shared_key = _SCHEDULE_KEY if task.terms.is_ordered else None
+    key = task.derived_key(payload) if task.terms.is_unique else shared_key
     # The arguments stay out of the store, whose expiry would break the schedule.
-    message = Outgoing(wrap(payload), key=key, headers=task.headers(key))
+    message = Outgoing(wrap(payload), key=key, headers=task.terms.headers(task.name, key))
     return encode_schedule(message, cron=task.options["cron"], time_zone=task.options.get("time_zone", "UTC"))
 
 

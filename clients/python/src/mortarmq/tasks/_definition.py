@@ -7,13 +7,15 @@ from collections.abc import Callable, Mapping
 from typing import TYPE_CHECKING, Any, TypedDict
 from zoneinfo import ZoneInfo
 
+from .. import views
 from .._durations import Duration, milliseconds, seconds
 from .._handlers.checks import DECLARE_TASK
 from .._signatures import signature_of
 from ..message import TOPIC_NAME
 from ._codec import Codec
-from ._key import derive_key
-from ._storage import Storage
+from ._key import derive_key, key_of_job, without_defaults
+from ._storage import Blobs, Storage
+from ._terms import Terms
 from .middleware import provided_parameters
 
 if TYPE_CHECKING:
@@ -63,6 +65,8 @@ _IMPLICATIONS = (
 
 
 class Definition:
+    is_remote = False
+
     def __init__(
         self, function: Callable[..., Any], options: TaskOptions, app_name: str | None, storage: Storage
     ) -> None:
@@ -73,12 +77,18 @@ class Definition:
         self.options = options
         self.is_async = inspect.iscoroutinefunction(function)
         self.timeout = seconds("timeout", options["timeout"]) if "timeout" in options else None
-        self.debounce = seconds("debounce", options["debounce"]) if "debounce" in options else None
-        self.is_unique = bool(options.get("unique")) or self.debounce is not None
-        self.holds_key = self.is_unique or bool(options.get("ordered"))
-        """Whether a job keeps the others with its key waiting until it ends."""
+        debounce = seconds("debounce", options["debounce"]) if "debounce" in options else None
+        self.terms = Terms(
+            is_unique=bool(options.get("unique")) or debounce is not None,
+            debounce=debounce,
+            is_ordered=bool(options.get("ordered")),
+            is_fair=options.get("fair") is not False,
+            max_priority=options.get("max_priority", 0),
+        )
         self.settings = _topic_settings(options)
         """The settings of its topic that the options name."""
+        if storage.store is not None:
+            self.settings["inline_bytes"] = storage.inline_bytes
         self.topic_max_priority: int | None = None
         """`None` until this process has seen the topic. Only saves requests, since a topic can be deleted."""
         self.topic_has_schema = False
@@ -106,7 +116,25 @@ class Definition:
     @functools.cached_property
     def codec(self) -> Codec:
         """Is built at first use, because an annotation may name a class that its module defines later."""
-        return Codec(self.name, self.function, self.provided.keys(), is_stable=self.is_unique)
+        return Codec(self.name, self.function, self.provided.keys(), is_stable=self.terms.is_unique)
+
+    @property
+    def key_defaults(self) -> Mapping[str, str]:
+        """The digests of the defaults that a derived key leaves out."""
+        return self.codec.default_digests
+
+    @property
+    def holds_key(self) -> bool:
+        """Whether a job keeps the others with its key waiting until it ends."""
+        return self.terms.is_unique or self.terms.is_ordered
+
+    @property
+    def has_seen_topic(self) -> bool:
+        return self.topic_max_priority is not None
+
+    def note_topic(self, topic: views.Topic) -> None:
+        self.topic_has_schema = bool(topic.get("schema_version"))
+        self.topic_max_priority = topic.get("max_priority", 0)
 
     def forget_topic(self) -> None:
         """Makes the next enqueue read the topic again."""
@@ -125,27 +153,19 @@ class Definition:
         if missing := self.provided.keys() - passed.keys():
             raise TypeError(f"{self.name}: a direct call runs no middleware, so it must pass {min(missing)}")
 
-    def derived_key(self, payload: Mapping[str, object]) -> str | None:
-        """The key of a job that is given none."""
-        return derive_key(self.name, self.codec.without_defaults(payload)) if self.is_unique else None
+    def derived_key(self, payload: Mapping[str, object]) -> str:
+        """The key of a unique job that is given none."""
+        return key_of_job(self.name, payload, self.key_defaults)
 
-    def missing_key(self, key: str | None) -> str | None:
-        """The error of a job that would run beside the others although its task is ordered."""
-        if key or self.is_unique or not self.options.get("ordered"):
-            return None
-        remedy = 'write `options(key=...)`, or `options(key="all")` to run all jobs one at a time'
-        return f"{self.name}: a job of an ordered task needs a key; {remedy}"
+    def pack(self, payload: object, key: str | None, blobs: Blobs) -> object:
+        """As `Storage.pack`, for the arguments of a job."""
+        return self.storage.pack(payload, key, blobs)
 
     def digest(self, arguments: Mapping[str, object]) -> str:
         """Identifies the arguments of a call, in any process and under any name of the task."""
         own = {name: it for name, it in arguments.items() if name not in self.provided}
-        return derive_key("", self.codec.without_defaults(self.codec.encode_arguments((), own, is_stable=True)))
-
-    def headers(self, key: str | None) -> dict[str, str] | None:
-        """The headers of a job with this key. They say whether it can be superseded, whatever is deployed later."""
-        if not key:
-            return None
-        return {"mortarmq-unique" if self.is_unique else "mortarmq-distinct": self.name}
+        payload = self.codec.encode_arguments((), own, is_stable=True)
+        return derive_key("", without_defaults(payload, self.key_defaults))
 
     def _check_options(self) -> None:
         if unknown := self.options.keys() - TaskOptions.__annotations__.keys():
@@ -163,19 +183,19 @@ class Definition:
                 raise TypeError(f"{self.name}: {option} must be True or False")
         if isinstance(options.get("debounce"), bool):
             raise TypeError(f"{self.name}: debounce must be a number of seconds or a timedelta")
-        if self.debounce is not None and not 0 < self.debounce < math.inf:
+        if self.terms.debounce is not None and not 0 < self.terms.debounce < math.inf:
             raise ValueError(f"{self.name}: debounce must be above 0, and finite")
 
         for option, implied in _IMPLICATIONS:
             if options.get(option) and options.get(implied) is False:
                 raise TypeError(f"{self.name}: {option} cannot be combined with {implied}=False")
-        if self.is_unique and options.get("max_leases_per_key"):
+        if self.terms.is_unique and options.get("max_leases_per_key"):
             raise TypeError(f"{self.name}: max_leases_per_key has no effect, since unique and debounce imply 1")
         for option in ("ordered", "max_leases_per_key", "key_interval"):
             if options.get(option) and options.get("max_priority"):
                 problem = "since it would apply to each priority separately; remove one"
                 raise TypeError(f"{self.name}: {option} cannot be combined with max_priority, {problem}")
-        if self.debounce and "cron" in options:
+        if self.terms.debounce and "cron" in options:
             raise TypeError(f"{self.name}: a schedule cannot delay its jobs, so use unique with cron, not debounce")
 
     def _check_function(self) -> None:

@@ -13,6 +13,7 @@ from typing import Any
 from ..message import Outgoing
 from ._definition import Definition
 from ._registry import Registry
+from ._topic import read_terms
 from ._waiting import UnavailableTimeoutError
 
 _OPTION = "`options(database={!r})`"
@@ -23,9 +24,10 @@ _ROUNDS_MAX = 1000
 
 
 def store(
-    registry: Registry, task: Definition, database: str | None, messages: Callable[[], Sequence[Outgoing]]
+    registry: Registry, task: Definition, options: Mapping[str, Any], messages: Callable[[], Sequence[Outgoing]]
 ) -> list[str]:
     """Returns the ids of the jobs, or none if they do not belong in a database."""
+    database = options.get("database")
     if not _is_set_up():
         if database is not None:
             raise TypeError(f"{task.name}: the option database needs Django")
@@ -37,10 +39,14 @@ def store(
     if not _is_installed():
         return []
 
+    if task.is_remote:
+        # A transaction must not wait for the broker, so the sender's thread keeps known terms up to date.
+        registry.client._run(read_terms(task, options, refreshes=connection is None))
+
     # Outside a transaction, a job must not overtake the committed ones of its key.
     if connection is None and task.holds_key:
         if asyncio._get_running_loop():
-            return _call_off_loop(store, registry, task, database, messages)
+            return _call_off_loop(store, registry, task, options, messages)
         connection = rows().database_with_unsent(registry, task)
     if connection is None:
         return []
@@ -49,6 +55,15 @@ def store(
     ids = [rows().new_id(connection.alias) for _ in outgoing]
     rows().insert(connection, registry, task, ids, outgoing)
     return ids
+
+
+def check_no_transaction(task: str, remedy: str) -> None:
+    """Precedes a request that a rollback would not undo."""
+    if _is_set_up():
+        from ..django import _transactions
+
+        if _transactions.is_any_open():
+            raise RuntimeError(f"{task}: a transaction of Django is open, whose rollback would not undo this; {remedy}")
 
 
 def refuse_hidden_transaction() -> None:

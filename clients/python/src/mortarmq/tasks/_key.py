@@ -3,14 +3,37 @@
 import decimal
 import hashlib
 import json
+import re
 from collections.abc import Mapping
+from datetime import datetime
 from typing import Any
 
 _EXACT = decimal.Context(prec=decimal.MAX_PREC)
+_WHOLE_MILLISECONDS = re.compile(r"(?<=:\d\d)(?:\.(\d{3})000)?Z$")
+
+
+class _Time(str):
+    """The JSON of a `datetime`. A job's key has it as JavaScript writes a `Date`, and the payload as pydantic does."""
 
 
 def derive_key(task: str, payload: object) -> str:
-    return "sha256:" + hashlib.sha256(canonical([task, payload]).encode(errors="surrogatepass")).hexdigest()
+    return "sha256:" + _sha256([task, payload])
+
+
+def key_of_job(task: str, payload: Mapping[str, object], defaults: Mapping[str, str]) -> str:
+    return derive_key(task, _with_times_as_dates(without_defaults(payload, defaults)))
+
+
+def digest_of_default(value: object) -> str:
+    """A declaration has this in place of the default, which may be large or secret."""
+    return _sha256(_with_times_as_dates(value))[:16]
+
+
+def without_defaults(arguments: Mapping[str, object], defaults: Mapping[str, str]) -> dict[str, object]:
+    """Leaves out the arguments that have the digests of their defaults. They must have been encoded as stable."""
+    return {
+        name: it for name, it in arguments.items() if name not in defaults or digest_of_default(it) != defaults[name]
+    }
 
 
 def canonical(value: object) -> str:
@@ -27,7 +50,9 @@ def canonical(value: object) -> str:
 
 
 def with_sorted_sets(value: object, encoded: Any) -> object:
-    """Sorts the lists that were sets, whose order differs between processes."""
+    """Sorts the lists that were sets, whose order differs between processes. It also marks the times."""
+    if isinstance(encoded, str) and isinstance(value, datetime):
+        return _Time(encoded)
     if isinstance(encoded, list) and isinstance(value, set | frozenset):
         return sorted(encoded, key=repr)
     if isinstance(encoded, list) and isinstance(value, list | tuple) and len(value) == len(encoded):
@@ -36,3 +61,15 @@ def with_sorted_sets(value: object, encoded: Any) -> object:
         members = value if isinstance(value, Mapping) else getattr(value, "__dict__", {})
         return {name: with_sorted_sets(members.get(name), it) for name, it in encoded.items()}
     return encoded
+
+
+def _with_times_as_dates(value: object) -> object:
+    if isinstance(value, _Time):
+        return _WHOLE_MILLISECONDS.sub(lambda match: f".{match[1] or '000'}Z", value)
+    if isinstance(value, dict):
+        return {name: _with_times_as_dates(it) for name, it in value.items()}
+    return list(map(_with_times_as_dates, value)) if isinstance(value, list) else value
+
+
+def _sha256(value: object) -> str:
+    return hashlib.sha256(canonical(value).encode(errors="surrogatepass")).hexdigest()

@@ -9,6 +9,7 @@ from weakref import WeakValueDictionary
 from .. import _test_brokers
 from ..client import AsyncClient, Client
 from ._definition import Definition
+from ._remote import Remote
 from ._results import close_results
 from ._storage import Storage
 from .middleware import Middleware
@@ -39,6 +40,8 @@ class Registry:
         """The task that takes the unsent jobs of each topic that a backend of Django has left for a prefix."""
         self.is_local_only = is_local_only
         self.definitions: dict[str, Definition] = {}
+        """The tasks that its workers serve."""
+        self.remotes: dict[str, Remote] = {}
         self.middleware: list[Middleware] = []
         """The outermost is first."""
         self.start_hooks: list[Callable[[], object]] = []
@@ -90,6 +93,14 @@ class Registry:
             current = self._thread.client = client._to_async()
         return current
 
+    def find(self, topic: str) -> Definition | None:
+        """A task or a remote."""
+        return self.definitions.get(topic) or self.remotes.get(topic)
+
+    def all_tasks(self) -> list[Definition]:
+        """The tasks and the remotes."""
+        return [*self.definitions.values(), *self.remotes.values()]
+
     def owns(self, topic: str) -> bool:
         """A sender need not define the task, so its topic's name may decide. Every task of Django has a dot."""
         if topic in self.definitions:
@@ -130,7 +141,7 @@ class Registry:
 
         self.waiting_parents.clear()
         self.waiting_for_signals.clear()
-        for definition in self.definitions.values():
+        for definition in self.all_tasks():
             definition.forget_topic()
         if previous is not self._given:
             _close(previous)

@@ -33,7 +33,7 @@ def find(registry: Registry, query: Mapping[str, Any]) -> Operation[search.Pages
 
 
 def found(registry: Registry, view: Any) -> Operation[ListedJob[Any]]:
-    task = registry.definitions.get(view["topic"])
+    task = registry.find(view["topic"])
     return listed(view, registry, task.codec if task else None)
 
 
@@ -52,7 +52,9 @@ def _scope(registry: Registry, query: Mapping[str, Any]) -> Operation[search.Sco
         topics = yield from _chosen_tasks(registry, query["task"])
     else:
         # Without a name, only the code says which tasks are the app's.
-        topics = registry.definitions.keys() | ((yield from _tasks_in_broker(registry)) if registry.name else set())
+        topics = {task.name for task in registry.all_tasks()}
+        if registry.name:
+            topics |= yield from _tasks_in_broker(registry)
     if not topics and not registry.name:
         raise ValueError("an app without a name searches only the tasks that it defines; import them, or pass `task`")
 
@@ -62,7 +64,7 @@ def _scope(registry: Registry, query: Mapping[str, Any]) -> Operation[search.Sco
 
 
 def _chosen_tasks(registry: Registry, given: object) -> Operation[set[str]]:
-    own, topics = set(registry.definitions), set()
+    own, topics = {task.name for task in registry.all_tasks()}, set()
     for task in given if isinstance(given, list | tuple) else [given]:
         if isinstance(task, Enqueuer):
             names = [task.name]

@@ -47,6 +47,7 @@ class Storage:
         _check_options(store, inline_bytes)
         self.store = store
         self.inline_bytes = _INLINE_BYTES if inline_bytes is None else inline_bytes
+        self.has_own_limit = inline_bytes is not None
         self._app_prefix = f"{app or '_'}/"
 
     def prefix_of(self, key: str | None) -> str:

@@ -12,13 +12,14 @@ from ._checks import check_dead_handler, check_hook
 from ._definition import Definition, TaskOptions
 from ._drain import drain, drain_async
 from ._registry import Registry
+from ._remote import Remote
 from ._search import AppBulkCancelOptions, AppBulkOptions, AppJobQuery
 from ._storage import Storage
 from .job import Job
 from .listing import DeadJob, ListedJob
 from .middleware import Middleware, RunningJob
 from .store import AppStore, Store
-from .task import AsyncTask, Task
+from .task import AsyncTask, RemoteTask, Task
 
 _NAME = re.compile(r"[A-Za-z0-9_-]+(\.[A-Za-z0-9_-]+)*")
 _NAME_LENGTH_MAX = 64
@@ -31,6 +32,14 @@ class _Decorator(Protocol):
 
     @overload
     def __call__[**P, R](self, function: Callable[P, R], /) -> Task[P, R]: ...
+
+
+class _RemoteDecorator(Protocol):
+    @overload
+    def __call__[**P, R](self, stub: Callable[P, Coroutine[Any, Any, R]], /) -> RemoteTask[P, R]: ...
+
+    @overload
+    def __call__[**P, R](self, stub: Callable[P, R], /) -> RemoteTask[P, R]: ...
 
 
 class App:
@@ -119,9 +128,43 @@ class App:
 
         definition = Definition(function, options, self.name, self._registry.storage)
         definition.project = self._registry.project
-        if self._registry.definitions.setdefault(definition.name, definition) is not definition:
-            raise ValueError(f"the app already has a task named {definition.name}; pass another `name`")
+        self._check_is_new(definition)
+        self._registry.definitions[definition.name] = definition
         return (AsyncTask if definition.is_async else Task)(self._registry, definition)
+
+    @overload
+    def remote[**P, R](
+        self, stub: Callable[P, Coroutine[Any, Any, R]], /, *, name: str | None = None
+    ) -> RemoteTask[P, R]: ...
+
+    @overload
+    def remote[**P, R](self, stub: Callable[P, R], /, *, name: str | None = None) -> RemoteTask[P, R]: ...
+
+    @overload
+    def remote(self, /, *, name: str | None = None) -> _RemoteDecorator: ...
+
+    def remote(self, stub: Callable[..., Any] | None = None, /, *, name: str | None = None) -> Any:
+        """Declares the types of a task that another program runs, in either language. No worker here serves it.
+
+            @app.remote
+            def ocr(document: int, language: str = "en") -> str:
+                raise NotImplementedError
+
+        Its options, such as `unique`, are those that its workers have declared. The stub's defaults are sent as
+        arguments, except a sentinel.
+
+        Args:
+            name: The name of the task. Defaults to the stub's. The app's name prefixes it.
+        """
+        if stub is None:
+            return lambda stub: self.remote(stub, name=name)
+        if not callable(stub):
+            raise TypeError("the name of a remote is a keyword, as in `@app.remote(name=...)`")
+
+        remote = Remote(stub, {} if name is None else {"name": name}, self.name, self._registry.storage)
+        self._check_is_new(remote)
+        self._registry.remotes[remote.name] = remote
+        return RemoteTask(self._registry, remote)
 
     def middleware[F: Callable[[RunningJob], Iterator[object] | AsyncIterator[object]]](self, function: F) -> F:
         """Registers a generator function that surrounds every attempt, as a context manager would.
@@ -277,6 +320,10 @@ class App:
     async def aclose(self) -> None:
         """Also closes the connections of the running event loop."""
         await self._registry.aclose()
+
+    def _check_is_new(self, task: Definition) -> None:
+        if self._registry.find(task.name):
+            raise ValueError(f"the app already has a task named {task.name}; pass another `name`")
 
 
 def _check_name(name: str) -> None:

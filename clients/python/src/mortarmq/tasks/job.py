@@ -11,13 +11,13 @@ from .._durations import Duration, seconds
 from .._operations import Operation, blocking, jobs
 from .._operations.jobs import ENDED
 from .._retry import encode_json
-from ..errors import ForbiddenError, Reject
+from ..errors import ForbiddenError, InvalidRequestError, Reject
 from . import _django
 from ._key import canonical
 from ._registry import Registry
 from ._signals import encode_signal, read_recipient, send_signal
 from ._status import read_progress
-from ._storage import Blobs, NoStoreError, is_packed
+from ._storage import Blobs, NoStoreError, is_packed, wrap
 from ._waiting import Steps, Wait, on_thread, run, run_async
 from .events import EventReader, JobEvent
 
@@ -228,15 +228,7 @@ class Job[R]:
 
     def _signal(self, broker_id: str, name: str, value: object) -> Operation[SignalResult]:
         storage, value = self._registry.storage, encode_signal(name, value)
-        is_inline = value is None or storage.store is None or storage.is_inline(len(encode_json(value).encode()))
-        blobs: Blobs = {}
-        key, is_open = (None, True) if is_inline else (yield from read_recipient(broker_id, self._registry))
-        packed = storage.pack(value, key, blobs)
-        # The key of an ended job may have been erased. The reference alone lets the broker recognize a repeat.
-        if blobs and is_open:
-            yield from blocking(storage.put, blobs)
-
-        body = yield from send_signal(broker_id, name, packed)
+        body = yield from self._send_signal(broker_id, name, value)
         if body["accepted"]:
             return SignalResult(True, value)
         if is_packed(winner := body["value"]):
@@ -247,6 +239,27 @@ class Job[R]:
                 raise ResultUnavailableError(text, (yield from jobs.job(broker_id, group=GROUP))) from None
         # The broker cannot compare a value with a reference.
         return SignalResult(canonical(winner) == canonical(value), winner)
+
+    def _send_signal(self, broker_id: str, name: str, value: object) -> Operation[dict[str, Any]]:
+        storage, data = self._registry.storage, encode_json(value).encode()
+        if value is None or storage.is_inline(len(data)):
+            try:
+                return (yield from send_signal(broker_id, name, wrap(value)))
+            except InvalidRequestError as error:
+                # The job's task has a lower `inline_bytes` than this app.
+                if error.code != "TOO_LARGE":
+                    raise
+                if storage.store is None:
+                    error.remedy = "Send it from an App with the name and the `store` of the job's workers."
+                    raise
+
+        blobs: Blobs = {}
+        key, is_open = yield from read_recipient(broker_id, self._registry)
+        reference = storage.refer_to(data, key, blobs)
+        # The key of an ended job may have been erased. The reference alone lets the broker recognize a repeat.
+        if is_open:
+            yield from blocking(storage.put, blobs)
+        return (yield from send_signal(broker_id, name, reference))
 
     def _status(self, broker_id: str) -> Operation[views.Job]:
         job = yield from jobs.job(broker_id, group=GROUP)
@@ -270,7 +283,7 @@ class Job[R]:
             except (Reject, NoStoreError) as error:
                 text = f"the job {job['id']} of {job['topic']} has succeeded, but its result cannot be read: {error}"
                 raise ResultUnavailableError(text, job) from None
-        task = self._registry.definitions.get(job["topic"])
+        task = self._registry.find(job["topic"])
         return cast(R, task.codec.decode_result(result) if task else result)
 
 

@@ -15,7 +15,7 @@ from ._codec import Codec
 from ._definition import Definition
 from ._failure import summarize
 from ._registry import Registry
-from ._storage import NoStoreError, packed_in
+from ._storage import NoStoreError, Storage, packed_in
 from .job import Job
 
 type Payload = bytes | str
@@ -44,7 +44,7 @@ class ListedJob[R](Job[R]):
         self.tags = read_tags(decode_headers(view.get("message", {})))
         self._payload = payload
 
-        arguments, arguments_error = _decode(codec, payload)
+        arguments, arguments_error = decode_arguments(codec, payload)
         self.arguments = arguments
         """The arguments by name, as the function gets them, but without defaults. JSON if the task is not imported."""
         self.arguments_error = arguments_error
@@ -67,7 +67,7 @@ class DeadJob(Job[Any]):
         self.error: str = UNSEEN_CAUSES.get(self.reason) or dead_letter.get("error") or f"it was {self.reason}"
         """The first 512 bytes of its last error, of which `status` has all. Without one, it describes `reason`."""
 
-        arguments, arguments_error = _decode(task.codec, payload)
+        arguments, arguments_error = decode_arguments(task.codec, payload)
         self.arguments = arguments
         """The arguments by name, as the function gets them, but without defaults."""
         self.arguments_error = arguments_error
@@ -78,13 +78,17 @@ def listed[R](view: views.Job, registry: Registry, codec: Codec | None) -> Opera
     if "message" not in view:
         return ListedJob(view, registry, codec, "the message is unavailable")
 
-    payload = base64.b64decode(view["message"]["value_base64"])
-    if packed := packed_in(payload):
-        try:
-            payload = yield from blocking(registry.storage.read, packed)
-        except (Reject, NoStoreError) as error:
-            return ListedJob(view, registry, codec, str(error))
+    payload = yield from unpack_payload(registry.storage, base64.b64decode(view["message"]["value_base64"]))
     return ListedJob(view, registry, codec, payload)
+
+
+def unpack_payload(storage: Storage, payload: bytes) -> Operation[Payload]:
+    if not (packed := packed_in(payload)):
+        return payload
+    try:
+        return (yield from blocking(storage.read, packed))
+    except (Reject, NoStoreError) as error:
+        return str(error)
 
 
 def arguments_in_order(jobs: Iterable[ListedJob[object]]) -> list[dict[str, Any]]:
@@ -107,7 +111,7 @@ def allow_missing_topic() -> Iterator[None]:
             raise
 
 
-def _decode(codec: Codec | None, payload: Payload) -> tuple[dict[str, Any] | None, str | None]:
+def decode_arguments(codec: Codec | None, payload: Payload) -> tuple[dict[str, Any] | None, str | None]:
     """Returns the arguments or the error, because a job from another version of the application must not be hidden."""
     if isinstance(payload, str):
         return None, payload

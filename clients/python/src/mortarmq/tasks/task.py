@@ -4,31 +4,34 @@ import functools
 import itertools
 from collections.abc import AsyncIterator, Callable, Coroutine, Iterable, Iterator, Mapping, Sequence
 from datetime import datetime
-from typing import Any, Generic, NoReturn, ParamSpec, Protocol, TypeVar, cast, overload
+from typing import TYPE_CHECKING, Any, Generic, NoReturn, ParamSpec, Protocol, TypeVar, cast, overload
+from zoneinfo import ZoneInfo
 
 from .. import _operations as operations
 from .. import views
 from .._database import outbox
 from .._dispatcher.protocol import GROUP
-from .._durations import Duration, seconds
+from .._durations import Duration
 from .._handlers.checks import is_in_idempotent_call
 from .._operations import Operation
 from .._tags import Tags, check_tags, inherit_tags
 from ..errors import Reject
-from ..message import Outgoing, check_str, log
+from ..message import Outgoing
 from . import _django
+from . import schedule as scheduling
 from ._checks import check_dead_handler
 from ._definition import Definition
-from ._follow_ups import publish_options
+from ._options import check_options, job_options, publish_options
 from ._registry import Registry
 from ._runner.execution import current_execution
 from ._steps.inline import call_directly
 from ._steps.open_step import inside_run
 from ._steps.transactions import check_enqueue
 from ._storage import Blobs
-from ._topic import prepare_for_jobs, store
+from ._topic import prepare_for_jobs, read_terms, store
 from .job import Job
 from .listing import DeadJob, ListedJob, allow_missing_topic, arguments_in_order, listed
+from .schedule import Schedule
 
 BATCH_MAX = 1000
 """The broker's limit on the messages of one publish."""
@@ -44,6 +47,7 @@ _NO_CONNECTION = sentinel("_NO_CONNECTION")
 _ENQUEUE_REMEDY = (
     "use `follow_up`, or `options(connection=db)` with an outbox, or `options(immediate=True)` to send it anyway"
 )
+_SCHEDULE_REMEDY = "set the schedule after the commit, or use `options(immediate=True)` to set it anyway"
 
 
 class _TakesInput[Input, **Q, R](Protocol):
@@ -137,8 +141,36 @@ class Enqueuer(Generic[P, R]):  # noqa: UP046
 
         payload = task.codec.encode_arguments(args, kwargs)
         tags = inherit_tags(task.name, execution.message.tags, self._options.get("tags", ()))
-        options = _job_options(task, {**self._options, "tags": tags}, payload)
-        execution.follow_ups.add(self._registry.client, task, payload, options)
+        execution.follow_ups.add(self._registry.client, task, payload, {**self._options, "tags": tags})
+
+    def schedule(
+        self, name: str, cron: str, time_zone: str | ZoneInfo, /, *args: P.args, **kwargs: P.kwargs
+    ) -> Schedule:
+        """Creates or replaces a schedule, which stores a job with these arguments at each occurrence.
+
+        Of the options, it takes `key`, `unique_key`, `tags`, `priority`, `ttl` and `immediate`. It is safe to repeat.
+
+        Args:
+            name: Any text of up to 255 bytes without a control character, such as the id of a user.
+            cron: An expression such as "0 9 * * MON-FRI".
+            time_zone: The zone of `cron`, such as "Europe/Berlin".
+
+        Raises:
+            TypeError: An argument does not match, an option does not suit a schedule, or the task is debounced.
+            RuntimeError: Django or the job's middleware has a transaction open, whose rollback would not undo this.
+            ConflictError: The task or its app has too many schedules.
+        """
+        self._check_no_transaction()
+        return self._registry.client._run(self._schedule(name, cron, time_zone, self._payload(args, kwargs)))
+
+    async def aschedule(
+        self, name: str, cron: str, time_zone: str | ZoneInfo, /, *args: P.args, **kwargs: P.kwargs
+    ) -> Schedule:
+        """As `schedule`, for asyncio."""
+        await _django.call(self._check_no_transaction)
+        return await self._registry.async_client._run(
+            self._schedule(name, cron, time_zone, self._payload(args, kwargs))
+        )
 
     @overload
     def options(
@@ -208,7 +240,8 @@ class Enqueuer(Generic[P, R]):  # noqa: UP046
         given = {
             "run_at": run_at,
             "delay": delay,
-            "key": _given_key(self._definition, key, unique_key),
+            "key": key,
+            "unique_key": unique_key,
             "tags": None if tags is None else check_tags(tags),
             "priority": priority,
             "ttl": ttl,
@@ -217,7 +250,7 @@ class Enqueuer(Generic[P, R]):  # noqa: UP046
             "immediate": immediate or None,
         }
         options = {**self._options, **{name: value for name, value in given.items() if value is not None}}
-        _check_options(self._definition, options)
+        check_options(self._definition, options)
         if connection is not _NO_CONNECTION:
             return OutboxEnqueuer(self._registry, self._definition, options, connection, table)
         if table is not None:
@@ -226,9 +259,10 @@ class Enqueuer(Generic[P, R]):  # noqa: UP046
 
     def _enqueue(self, payload: Mapping[str, object]) -> Operation[Job[R]]:
         task = self._definition
-        options = _job_options(task, self._options, payload)
+        yield from self._read_terms()
+        options = job_options(task, self._options, payload)
         blobs: Blobs = {}
-        value = task.storage.pack(payload, options.get("key"), blobs)
+        value = task.pack(payload, options.get("key"), blobs)
         published = yield from store(
             task,
             options.get("priority", 0),
@@ -236,6 +270,19 @@ class Enqueuer(Generic[P, R]):  # noqa: UP046
             blobs,
         )
         return Job(published.id, self._registry)
+
+    def _read_terms(self) -> Operation[None]:
+        return read_terms(self._definition, self._options)
+
+    def _schedule(
+        self, name: str, cron: str, time_zone: str | ZoneInfo, payload: Mapping[str, object]
+    ) -> Operation[Schedule]:
+        return scheduling.set_schedule(self._definition, name, cron, time_zone, payload, self._options)
+
+    def _check_no_transaction(self) -> None:
+        if "immediate" not in self._options:
+            _django.check_no_transaction(self.name, _SCHEDULE_REMEDY)
+            check_enqueue(self.name, _SCHEDULE_REMEDY)
 
     def _insert(self, payloads: Sequence[Mapping[str, object]], is_batch: bool) -> list[Job[R]]:
         """Stores the jobs in a transaction of Django. It returns none if they must be sent now."""
@@ -249,7 +296,7 @@ class Enqueuer(Generic[P, R]):  # noqa: UP046
                     message.idempotency_key = operations.key_in_batch(key, index) if is_batch else key
             return outgoing
 
-        ids = _django.store(self._registry, self._definition, self._options.get("database"), messages)
+        ids = _django.store(self._registry, self._definition, self._options, messages)
         if not ids:
             check_enqueue(self.name, _ENQUEUE_REMEDY)
         return [Job(job_id, self._registry) for job_id in ids]
@@ -286,6 +333,7 @@ class Enqueuer(Generic[P, R]):  # noqa: UP046
 
     def _enqueue_many(self, payloads: Sequence[Mapping[str, object]]) -> Operation[list[Job[R]]]:
         key = self._options.get("idempotency_key")
+        yield from self._read_terms()
         published = yield from self._store_all(
             payloads, lambda messages: operations.publish_batch(self.name, messages, idempotency_key=key)
         )
@@ -309,9 +357,9 @@ class Enqueuer(Generic[P, R]):  # noqa: UP046
     def _messages(self, payloads: Sequence[Mapping[str, object]], blobs: Blobs) -> list[Outgoing]:
         shared = publish_options(self._options)
         shared.pop("idempotency_key", None)
-        messages = [Outgoing(payload, **_job_options(self._definition, shared, payload)) for payload in payloads]
+        messages = [Outgoing(payload, **job_options(self._definition, shared, payload)) for payload in payloads]
         for message in messages:
-            message.value = self._definition.storage.pack(message.value, message.key, blobs)
+            message.value = self._definition.pack(message.value, message.key, blobs)
         return messages
 
 
@@ -354,11 +402,10 @@ class OutboxEnqueuer[**P]:
     def _prepare(self, args: tuple[object, ...], kwargs: Mapping[str, object]) -> Operation[outbox.Row]:
         task = self._definition
         payload = task.codec.encode_arguments(args, kwargs)
-        options = _job_options(task, self._options, payload)
+        yield from read_terms(task, self._options)
+        options = job_options(task, self._options, payload)
         blobs: Blobs = {}
-        row = outbox.encode_row(
-            task.name, task.storage.pack(payload, options.get("key"), blobs), **publish_options(options)
-        )
+        row = outbox.encode_row(task.name, task.pack(payload, options.get("key"), blobs), **publish_options(options))
 
         # The relay creates no topic, so the row would be stuck without one.
         yield from prepare_for_jobs(task, options.get("priority", 0), blobs)
@@ -400,6 +447,50 @@ class _BaseTask(Enqueuer[P, R]):
         unsent = await _django.call(_django.unsent_arguments, self._registry, self._definition)
         return arguments_in_order([job for state in _WAITING async for job in self.alist_jobs(state)]) + unsent
 
+    def schedules(self) -> Iterator[Schedule]:
+        """The schedules that `schedule` has set, without that of the option `cron`. It reads a page at a time."""
+        client, token = self._registry.client, None
+        while token != "":
+            page, token = client._run(scheduling.read_page(self._definition, token))
+            for view in page:
+                yield client._run(scheduling.decode_schedule(self._definition, view))
+
+    async def aschedules(self) -> AsyncIterator[Schedule]:
+        """As `schedules`, for `async for`."""
+        client, token = self._registry.async_client, None
+        while token != "":
+            page, token = await client._run(scheduling.read_page(self._definition, token))
+            for view in page:
+                yield await client._run(scheduling.decode_schedule(self._definition, view))
+
+    def get_schedule(self, name: str) -> Schedule | None:
+        """The schedule that `schedule` has set under this name, if there is one."""
+        return self._registry.client._run(scheduling.get_schedule(self._definition, name))
+
+    async def aget_schedule(self, name: str) -> Schedule | None:
+        """As `get_schedule`, for asyncio."""
+        return await self._registry.async_client._run(scheduling.get_schedule(self._definition, name))
+
+    def unschedule(self, name: str) -> None:
+        """Deletes the schedule with this name, if there is one. The jobs that it has stored stay."""
+        self._registry.client._run(scheduling.delete_schedule(self._definition, name))
+
+    async def aunschedule(self, name: str) -> None:
+        """As `unschedule`, for asyncio."""
+        await self._registry.async_client._run(scheduling.delete_schedule(self._definition, name))
+
+
+class RemoteTask(_BaseTask[P, R]):
+    """A stub that `App.remote` has decorated. Another program has its function, so it cannot be called."""
+
+    # A type checker then reports the call.
+    if not TYPE_CHECKING:
+
+        def __call__(self, /, *args, **kwargs):
+            self._definition.check_direct_call(args, kwargs)
+
+
+class _OwnTask(_BaseTask[P, R]):
     def on_dead[F: Callable[[DeadJob], object]](self, handler: F) -> F:
         """Registers a function of a `DeadJob` for this task. `App.on_dead` describes when it runs."""
         check_dead_handler(handler)
@@ -408,7 +499,7 @@ class _BaseTask(Enqueuer[P, R]):
         return handler
 
 
-class Task(_BaseTask[P, R]):
+class Task(_OwnTask[P, R]):
     """A function that `App.task` has decorated. Calling it runs the function here, without the broker."""
 
     def __call__(self, /, *args: P.args, **kwargs: P.kwargs) -> R:
@@ -416,70 +507,9 @@ class Task(_BaseTask[P, R]):
         return cast(R, call_directly(self._definition, args, kwargs))
 
 
-class AsyncTask(_BaseTask[P, R]):
+class AsyncTask(_OwnTask[P, R]):
     """As `Task`, for an `async def` function."""
 
     def __call__(self, /, *args: P.args, **kwargs: P.kwargs) -> Coroutine[Any, Any, R]:
         self._definition.check_direct_call(args, kwargs)
         return cast(Coroutine[Any, Any, R], call_directly(self._definition, args, kwargs))
-
-
-def _job_options(task: Definition, given: Mapping[str, Any], payload: Mapping[str, object]) -> Mapping[str, Any]:
-    """Adds the key, the delay and the headers that the task implies."""
-    if problem := task.missing_key(given.get("key")):
-        raise TypeError(problem)
-    if task.project:
-        given = {**given, "headers": {**given.get("headers", {}), **task.project.headers(task.name)}}
-
-    key = given.get("key") or task.derived_key(payload)
-    if key is None:
-        return given
-    headers = {**given.get("headers", {}), **(task.headers(key) or {})}
-    return {**given, "key": key, "delay": given.get("delay", task.debounce), "headers": headers}
-
-
-def _given_key(task: Definition, key: str | None, unique_key: str | None) -> str | None:
-    """Both options set the key of the message, but only `unique_key` lets one job supersede another."""
-    if not task.is_unique:
-        if unique_key is not None:
-            raise TypeError(f"{task.name}: unique_key has no effect without unique or debounce; pass `key`")
-        return key
-
-    if key is not None:
-        remedy = "omit it, or write `options(unique_key=...)` to supersede jobs whatever their arguments"
-        raise TypeError(f"{task.name}: a unique or debounced task takes no key; {remedy}")
-    if unique_key is not None:
-        check_str("unique_key", unique_key)
-    if unique_key == "":
-        raise ValueError(f"{task.name}: an empty key supersedes no job; omit it to derive one from the arguments")
-    return unique_key
-
-
-def _check_options(task: Definition, options: Mapping[str, Any]) -> None:
-    if "run_at" in options:
-        if not isinstance(run_at := options["run_at"], datetime):
-            raise TypeError(f"run_at must be a datetime, not {type(run_at).__name__}")
-        if run_at.utcoffset() is None:
-            raise ValueError("run_at must have a time zone, as in `datetime.now(UTC)`")
-        if "delay" in options:
-            raise TypeError("pass run_at or delay, not both")
-
-    if "immediate" in options and "database" in options:
-        raise TypeError("pass immediate or database, not both")
-
-    for name in ("delay", "ttl"):
-        if name in options and (value := seconds(name, options[name])) < 0:
-            raise ValueError(f"{task.name}: {name} must be at least 0 seconds, not {value:g}")
-
-    # The broker would lower a higher priority without saying so.
-    highest = task.settings.get("max_priority", 0)
-    if not 0 <= options.get("priority", 0) <= highest:
-        raise ValueError(f"{task.name}: priority must be from 0 to the task's max_priority, which is {highest}")
-
-    if task.debounce and ("delay" in options or "run_at" in options):
-        raise TypeError(f"{task.name}: its debounce delays each job, so omit delay and run_at")
-
-    is_key_unused = task.options.get("fair") is False and not task.options.get("ordered")
-    if "key" in options and is_key_unused and not task.has_warned_of_key:
-        task.has_warned_of_key = True
-        log.warning("%s: jobs of one key run in parallel, because the task does not have ordered=True", task.name)

@@ -120,6 +120,9 @@ def _select(app: App, names: Iterable[str] | None) -> list[Definition]:
     selected = list(known if names is None else dict.fromkeys(full_names.get(name, name) for name in names))
     if not selected:
         raise ValueError("there is no task to serve; import the modules of the tasks in the module of the app")
+    for name in selected:
+        if app._registry.remotes.keys() & {name, f"{app.name}.{name}"} and name not in known:
+            raise ValueError(f"the task {name} is remote, so only the program that has its function can serve it")
     if unknown := [name for name in selected if name not in known]:
         raise ValueError(f"the app has no task named {unknown[0]}; it has {', '.join(known)}")
     return [known[name] for name in selected]

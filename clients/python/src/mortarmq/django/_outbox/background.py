@@ -71,6 +71,8 @@ class _Thread(threading.Thread):
             failures = {topic: error for (_, topic), error in self._sender.send(deadline).items()}
             if time.monotonic() >= deadline:
                 self.woken.set()
+            if not is_last:
+                self._sender.refresh_remotes()
             if not failures and not is_last and time.monotonic() >= self._forget_at:
                 has_more = self._sender.forget_ended()
                 self._forget_at = 0.0 if has_more else time.monotonic() + _FORGET_INTERVAL

@@ -20,7 +20,7 @@ def add(registry: Registry, task: Definition) -> None:
     if (used := _used.get((registry.backend, task.name))) and used.task is task:
         return
 
-    rivals = [it for it in Registry.all() if not it.backend and task.name in it.definitions]
+    rivals = [it for it in Registry.all() if not it.backend and it.find(task.name)]
     if not registry.backend and any(_urls(it) != _urls(registry) for it in rivals):
         problem = "two apps with different brokers have this task, so a job in a transaction could reach the wrong one"
         raise ValueError(f"{task.name}: {problem}; give one app another name")
@@ -29,7 +29,7 @@ def add(registry: Registry, task: Definition) -> None:
 
 def known() -> dict[tuple[str, str], Route]:
     """By backend and topic."""
-    tasks = (Route(registry, task) for registry in Registry.all() for task in list(registry.definitions.values()))
+    tasks = (Route(registry, task) for registry in Registry.all() for task in registry.all_tasks())
     former = {
         (registry.backend, topic): Route(registry, registry.definitions[name])
         for registry in Registry.all()

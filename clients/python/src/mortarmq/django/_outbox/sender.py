@@ -24,9 +24,10 @@ from ..._operations import Operation
 from ..._retry import Request
 from ...errors import ConflictError, InvalidRequestError, OutcomeUnknownError, RefusedError, UnavailableError
 from ...message import Published, log
+from ...tasks._remote import Remote
 from ...tasks._status import read_jobs
 from ...tasks._storage import is_reference
-from ...tasks._topic import check_no_schema, prepare_for_jobs, store
+from ...tasks._topic import check_no_schema, prepare_for_jobs, refresh_terms, store
 from .. import _transactions
 from . import routes
 from .models import SentJob, UnsentJob
@@ -110,6 +111,13 @@ class Sender:
         for error in [*self.send().values(), *self._refusals]:
             if not isinstance(error, UnknownTaskError):
                 raise error
+
+    def refresh_remotes(self) -> None:
+        """Reads the terms of the remotes that this process has used, which a transaction takes as they are."""
+        for route in routes.known().values():
+            if isinstance(route.task, Remote) and route.task.has_old_terms:
+                self._read_at = time.monotonic()
+                self._run(route, refresh_terms(route.task))
 
     def forget_ended(self) -> bool:
         """Deletes a batch of the ids whose jobs retention has removed. Returns whether there may be more."""

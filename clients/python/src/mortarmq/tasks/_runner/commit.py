@@ -35,6 +35,10 @@ class Committer:
     def follow_up(self, execution: Execution, ack: Settlement) -> Settlement:
         """Also stores the result of `ack`."""
         follow_ups = execution.follow_ups
+        if follow_ups.task and follow_ups.task.is_remote:
+            execution.report_return()
+            perform(execution, follow_ups.encode_deferred, self._client, outlasts_function=True)
+
         # The dispatcher may send its copy of the commit at any time, so the arguments must be in the store by then.
         if blobs := follow_ups.blobs():
             execution.report_return()

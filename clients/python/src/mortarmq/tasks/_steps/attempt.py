@@ -80,6 +80,8 @@ class AttemptSteps(Steps):
         if set(task._registry.client._nodes.urls).isdisjoint(self._client._nodes.urls):
             raise Reject(f"{task.name}: its app has other nodes than this job's, so use `enqueue` in `step.run`")
 
+        if task._definition.is_remote:
+            perform(self._execution, task._read_terms, task._registry.client)
         task = task._with_options(child_options(self._execution, name, task, payloads))
         if (ids := self.values.start(name, task, payloads, digest)) is None:
             raise self._suspend(Suspension(now_ms() + _MOVE_DELAY_MS))

@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING, Any
 
 from ..._tags import inherit_tags
 from ...errors import Reject
+from .._options import job_options
 from .._runner.execution import Execution
 
 if TYPE_CHECKING:
@@ -23,7 +24,7 @@ def child_options(
     job, child, options = parent.message, task._definition, dict(task._options)
     if "immediate" in options:
         raise Reject(f"{child.name}: a child is stored with its step, so it cannot be immediate")
-    if problem := child.missing_key(options.get("key")):
+    if problem := child.terms.missing_key(child.name, options.get("key")):
         raise Reject(problem)
 
     options["tags"] = child_tags(job.tags, task)
@@ -37,7 +38,7 @@ def child_options(
     if not child.holds_key:
         return {"key": job.key, **options} if job.key else options
 
-    keys = {options.get("key") or child.derived_key(payload) for payload in payloads} if held else set()
+    keys = {job_options(child, options, payload).get("key") for payload in payloads} if held else set()
     if any(key and _digest(child.name, key) in held for key in keys):
         problem = f"the step {step!r} starts a job with the key of its ancestor, which would wait for it"
         raise Reject(f"{child.name}: {problem}; give the child another key")

@@ -74,7 +74,7 @@ def without_result(outcome: Outcome, problem: object) -> Outcome:
 def result_of(outcome: Outcome, job_id: str, registry: Registry) -> object:
     """Returns the job's result, or the error that `Job.result` would raise."""
     if "value" in outcome:
-        task = registry.definitions.get(outcome["topic"])
+        task = registry.find(outcome["topic"])
         return task.codec.decode_result(outcome["value"]) if task else outcome["value"]
 
     error = outcome["error"]
