@@ -244,3 +244,14 @@ print(*(job.status()["state_name"] for job in [done, *jobs]))
     assert shell.evaluate(language, programs[language]).split() == ["done", "canceled", "delayed", "delayed"]
     left = "".join(file.read_text() for file in (tmp_path / "values").rglob("*") if file.is_file())
     assert ("ada@" in left, "alan@" in left) == (False, True)
+
+
+def test_two_languages(shell):
+    page = "docs/guides/two-languages.md"
+    for language in PROGRAMS:
+        shell.save(page, language)
+    python, typescript, upload = (line.removesuffix(" &") for line in blocks(page, "sh")[0].splitlines())
+
+    with shell.worker(python), shell.worker(typescript), Client(shell.url, token="") as client:
+        assert shell.run(upload).strip() == upload.rpartition("# ")[2]
+        until(lambda: client.count_jobs("docs.notify", state="done").total)

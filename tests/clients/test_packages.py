@@ -45,7 +45,7 @@ def install_python(run, directory, *requirements):
     run(sys.executable, "-m", "venv", "--without-pip", "venv")
     python = directory / "venv/bin/python"
     run("pip", "--python", python, "install", "--no-compile", *requirements)
-    names = ["shop.py", "test_billing.py", "album.py", "hello.py", "parcels.py", "test_signup.py", "pay.py"]
+    names = ["shop.py", "test_billing.py", "album.py", "news.py", "hello.py", "parcels.py", "test_signup.py", "pay.py"]
     save_examples("python", directory, names, run.url)
     return python
 
@@ -61,6 +61,7 @@ def test_python_installs_from_a_wheel(run, tmp_path):
         finally:
             worker.terminate()
     assert run(python, "parcels.py") == "parcel-7 packed\nparcel-7 sent\n"
+    run(python, "news.py")
     assert run(python, "pay.py") == "paid 100\n"
     assert "1 passed" in run(python, "-m", "pytest", "test_signup.py")
     assert "1 passed" in run(python, "-m", "pytest", "test_billing.py")
