@@ -63,6 +63,12 @@ def test_signal_output_and_store(tasks, configure, signals, unsent, tmp_path, bl
     assert [it.value for it in job.events() if it.type == "output"] == ["xxxxx"]
 
 
+def test_an_async_task_emits(tasks, queues):
+    job = tasks.speak.get_backend().job(tasks.speak.enqueue("word").id)
+    queues.drain()
+    assert [it.value for it in job.events() if it.type == "output"] == ["word"]
+
+
 def test_schema_refuses_the_row_of_stored_arguments(tasks, configure, unsent, tmp_path):
     queues = configure(store=DirectoryStore(tmp_path))
     queues.client.create_topic("django.default", preset="jobs", max_priority=200, schema={"type": "object"})

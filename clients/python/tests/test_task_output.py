@@ -1,9 +1,9 @@
 """`step.emit` and `Job.events`. tests/clients/workers has the shared cases."""
 
 import asyncio
-import contextvars
+import functools
+import itertools
 import json
-import queue
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
@@ -15,7 +15,9 @@ import pytest
 
 from harness import until
 from mortarmq import Client, InvalidRequestError, NotFoundError
+from mortarmq._coroutines import complete
 from mortarmq.tasks import App, JobEvent, Reject, current_job, step
+from mortarmq.tasks._status import read_saved
 from mortarmq.tasks._steps import output
 from mortarmq.tasks._steps.saved import SavedValues
 
@@ -26,16 +28,17 @@ def stream(job):
     return [(it.step, it.value if it.type == "output" else it.type) for it in events]
 
 
-def say(*words):
+def say(*words, emit=None):
+    """As the function of a step it reads its own emit, and any other caller passes one on."""
     for word in words:
-        step.emit(word)
+        (emit or step.emit)(word)
 
 
 @pytest.fixture
 def proxied(relay, request):
     """An app whose requests pass `relay.intercept`. Its broker is shared, so the app has the test's name."""
     relay.intercept = lambda route, forward: forward()
-    with closing(App(Client(relay.url, timeout=1), name=request.node.originalname[:60])) as app:
+    with closing(App(Client(relay.url), name=request.node.originalname[:60])) as app:
         yield app
 
 
@@ -44,9 +47,9 @@ def test_a_reader_follows_a_running_job_and_resumes(app, serve, style):
 
     @app.task
     def job() -> None:
-        say("a", {"on": date(2030, 1, 1)})
+        say("a", {"on": date(2030, 1, 1)}, emit=step.emit)
         may_end.wait(20)
-        say("c")
+        step.emit("c")
 
     async def aread(after):
         try:
@@ -70,12 +73,12 @@ def test_a_reader_follows_a_running_job_and_resumes(app, serve, style):
 
 def test_a_step_that_runs_again_is_reset_and_a_saved_one_is_not(app):
     def draft():
-        say(f"try {current_job().attempt}")
+        step.emit(f"try {current_job().attempt}")
         if current_job().attempt == 1:
             raise ValueError
 
     def give_up():
-        say("in vain")
+        step.emit("in vain")
         raise KeyError
 
     @app.task
@@ -98,15 +101,20 @@ def test_a_step_that_runs_again_is_reset_and_a_saved_one_is_not(app):
 
 
 def test_concurrent_steps_keep_their_output_and_a_canceled_one_loses_it(app):
+    has_emitted = asyncio.Event()
+
     async def count(name, limit):
         for index in range(limit):
             step.emit(f"{name}{index}")
+            if name == "c":
+                has_emitted.set()
             await asyncio.sleep(0.01)
 
     @app.task
     async def job() -> None:
         endless = asyncio.create_task(step.arun("c", count, "c", 10**6))
         await asyncio.gather(step.arun("a", count, "a", 9), step.arun("b", count, "b", 9))
+        await has_emitted.wait()
         endless.cancel()
         await step.arun("last", asyncio.sleep, 0)
 
@@ -119,7 +127,7 @@ def test_concurrent_steps_keep_their_output_and_a_canceled_one_loses_it(app):
 
 def test_the_reset_of_a_round_precedes_its_drop(app):
     def fail(number):
-        say(number)
+        step.emit(number)
         # The first save begins meanwhile, so the reset has to wait for the next.
         time.sleep(0.02)
         raise KeyError
@@ -148,7 +156,7 @@ def test_the_reset_of_a_round_precedes_its_drop(app):
 @pytest.mark.parametrize("order", [1, -1])
 def test_a_job_with_steps_cannot_emit_outside_them(other, order):
     def job():
-        for call in [other, lambda: step.emit(1)][::order]:
+        for call in [other, functools.partial(step.emit, 1)][::order]:
             with suppress(Reject):
                 call()
 
@@ -170,7 +178,7 @@ def test_output_after_its_step_or_job_is_dropped(app):
     @app.task
     def job() -> None:
         step.run("first", emits.append, step.emit)
-        step.run("second", lambda: emits[0]("late") or say("own"))
+        step.run("second", lambda: emits[0]("late") or step.emit("own"))
         emits.append(step.emit)
 
     handle = job.enqueue()
@@ -179,81 +187,92 @@ def test_output_after_its_step_or_job_is_dropped(app):
     assert stream(handle) == [("second", "own")]
 
 
-@pytest.mark.parametrize("way", ["thread", "to_thread", "task"])
-def test_code_that_one_job_runs_for_another_cannot_emit_by_its_context(app, serve, way):
-    callbacks, refusals, shared = queue.Queue(), [], []
+def decorated(function):
+    """Calls the function again through other code, as a decorator for retries does."""
 
-    def pump():
-        for callback in [callbacks.get(timeout=20), callbacks.get(timeout=20)]:
-            try:
-                refusals.append(callback())
-            except Reject as refusal:
-                refusals.append(str(refusal))
+    def attempt(*args):
+        return function(*args)
 
-    async def apump():
-        await asyncio.to_thread(until, lambda: callbacks.qsize() == 2)
-        pump()
+    @functools.wraps(function)
+    def wrapper(*args):
+        return attempt() or attempt(*args)
 
-    async def reply(user):
-        callbacks.put(lambda: step.emit(user))
-        if way == "task":
-            shared.append(shared[0] if shared else asyncio.create_task(apump()))
-            await shared[0]
-        elif user == "alice" and way == "to_thread":
-            await asyncio.to_thread(pump)
-        elif user == "alice":
-            threading.Thread(target=pump, context=contextvars.copy_context()).start()
-        await asyncio.to_thread(until, lambda: len(refusals) == 2)
-
-    @app.task
-    async def chat(user: str) -> None:
-        await step.arun("reply", reply, user)
-
-    jobs = [chat.enqueue("alice"), chat.enqueue("bob")]
-    serve()
-    assert [stream(it) for it in jobs] == [[], []]
-    assert ["pass that on" in it for it in refusals] == [True, True]
+    return wrapper
 
 
-@pytest.mark.parametrize("has_context", [False, True])
-def test_a_pool_needs_the_emit_of_its_step(app, has_context):
-    def work(is_bound):
-        with ThreadPoolExecutor() as pool:
-            call = [step.emit if is_bound else say, "word"]
-            (pool.submit(contextvars.copy_context().run, *call) if has_context else pool.submit(*call)).result()
+class Speaker:
+    def say(self, word):
+        step.emit(word)
 
-    task = app.task(lambda is_bound: step.run("a", work, is_bound), name="job")
-    handle = task.enqueue(True)
-    app.drain()
-    assert stream(handle) == [("a", "word")]
+    async def asay(self, word):
+        await asyncio.sleep(0)
+        step.emit(word)
 
-    task.enqueue(False)
-    with pytest.raises(Reject, match="pass that on"):
-        app.drain()
+    __call__ = decorated(lambda *args: step.emit(args[1]) if args else None)
 
 
-def test_the_function_of_a_step_can_emit_under_to_thread(app):
+def in_pool(word):
+    with ThreadPoolExecutor() as pool:
+        pool.submit(step.emit, word).result()
+
+
+def test_the_function_of_a_step_or_task_reads_emit_in_any_form(app):
+    forms = {
+        "method": [Speaker().say],
+        "async": [Speaker().asay],
+        "object": [Speaker()],
+        "partial": [functools.partial(Speaker.say, Speaker())],
+        "decorated": [decorated(decorated(say))],
+        "cached": [functools.lru_cache(0)(say)],
+        "lambda": [lambda word: say(word, emit=step.emit)],
+        "thread": [asyncio.to_thread, say],
+        "pool": [in_pool],
+    }
+
     @app.task
     async def job() -> None:
-        await asyncio.gather(*(step.arun(it, asyncio.to_thread, say, it) for it in "ab"))
+        await asyncio.gather(*(step.arun(name, *call, name) for name, call in forms.items()))
 
-    handle = job.enqueue()
+    @app.task
+    @functools.lru_cache(0)
+    def plain(word: str) -> None:
+        step.emit(word)
+
+    asyncio.run(job())
+    plain("direct")
+    handles = [job.enqueue(), plain.enqueue("word")]
     app.drain()
-    assert sorted(stream(handle)) == [("a", "a"), ("b", "b")]
+    assert [sorted(stream(it)) for it in handles] == [[(it, it) for it in sorted(forms)], [(None, "word")]]
 
 
-def test_the_emit_of_a_job_cannot_reach_a_step_from_another_thread(app):
+@pytest.mark.parametrize(
+    "function",
+    [
+        lambda: say("word"),
+        decorated(lambda: say("word")),
+        lambda: asyncio.run(Speaker().asay("word")),
+        lambda: asyncio.run(asyncio.to_thread(say, "word")),
+    ],
+    ids=["helper", "helper of a decorated function", "task", "thread"],
+)
+def test_no_other_code_can_read_emit(app, caplog, function):
+    handle = app.task(lambda: step.run("a", function), name="job").enqueue()
+    with pytest.raises(Reject, match="pass it on"):
+        app.drain()
+    assert (stream(handle), "pass it on" in caplog.records[0].message) == ([], True)
+
+
+def test_a_step_that_uses_the_emit_of_its_job_is_not_saved(app):
     @app.task
     def job() -> None:
         emit = step.emit
-        timer = threading.Timer(0.1, emit, ["of the first"])
-        step.run("first", timer.start)
-        step.run("second", timer.join)
+        with ThreadPoolExecutor() as pool:
+            step.run("a", lambda: bool(pool.submit(emit, "word").exception()))
 
     handle = job.enqueue()
-    with pytest.raises(Reject, match="the step's own emit"):
+    with pytest.raises(Reject, match="read `step.emit` in that function"):
         app.drain()
-    assert stream(handle) == []
+    assert (stream(handle), app.client._run(read_saved(handle.id, "default"))["values"]) == ([], {})
 
 
 class Model:
@@ -265,18 +284,12 @@ class Model:
     async def read(self):
         while True:
             text, on_text, done = await self.requests.get()
-            await asyncio.sleep(0.1)
-            try:
-                done.set_result(on_text(text))
-            except Reject as error:
-                done.set_result(str(error))
+            done.set_result(on_text(text))
 
-    async def reply(self, text, on_text) -> str | None:
+    async def reply(self, text, on_text) -> None:
         self.reader = self.reader or asyncio.create_task(self.read())
         self.requests.put_nowait((text, on_text, done := asyncio.Future()))
-        refusal = await done
-        await asyncio.sleep(0.3)
-        return refusal
+        await done
 
 
 @pytest.mark.parametrize("way", ["argument", "read in the step", "no step", "concurrent"])
@@ -304,19 +317,55 @@ def test_a_shared_task_emits_for_the_job_that_has_read_emit(app, serve, way):
         assert sorted(stream(job)) == [(name, user) for name in names]
 
 
-def test_a_shared_task_cannot_emit_by_its_context(app, serve, caplog):
-    model = Model()
+class Handler:
+    def __init__(self, user):
+        self.user = user
 
-    @app.task
-    async def chat(user: str) -> str | None:
-        return await step.arun("reply", model.reply, user, say)
+    def on_text(self):
+        step.emit(self.user)
 
-    jobs = [chat.enqueue("alice"), chat.enqueue("bob")]
+
+@pytest.mark.parametrize(
+    ("way", "name"),
+    [*itertools.product(["lambda", "method", "own function", "passed on"], ["a", None]), ("own function later", "a")],
+)
+def test_the_leader_of_a_batch_gets_no_output_of_another_job(app, serve, way, name):
+    batch, refusals = {}, []
+
+    async def submit(user, callback):
+        batch[user] = callback
+        await asyncio.to_thread(until, lambda: len(batch) == 2)
+        if user == "alice":
+            try:
+                refusals.append(batch["bob"]())
+            except Reject as refusal:
+                refusals.append(str(refusal))
+        await asyncio.to_thread(until, lambda: refusals)
+
+    async def reply(user: str, is_callback: bool = False) -> None:
+        if is_callback:
+            step.emit(user)
+            return
+        emit = step.emit
+        callbacks = {
+            "lambda": lambda: step.emit(user),
+            "method": Handler(user).on_text,
+            "passed on": lambda: emit(user),
+        }
+        await submit(user, callbacks.get(way, lambda: complete(reply(user, True))))
+
+    def reply_later(user, is_callback=False):
+        return step.emit(user) if is_callback else submit(user, lambda: reply_later(user, True))
+
+    async def with_step(user: str) -> None:
+        await step.arun(name, reply_later if way == "own function later" else reply, user)
+
+    jobs = app.task(with_step if name else reply, name="chat").enqueue_many(["alice", "bob"])
     serve()
-    jobs[0].result(20)
-    for job in [*jobs, chat.enqueue("carol")]:
-        assert ("pass that on" in job.result(20), stream(job)) == (True, [])
-    assert caplog.text.count("pass that on") == 3
+    if way == "passed on":
+        assert (refusals, [stream(it) for it in jobs]) == ([None], [[], [(name, "bob")]])
+    else:
+        assert ([stream(it) for it in jobs], "on_token=step.emit" in str(refusals)) == ([[], []], True)
 
 
 def test_a_stopped_job_does_not_raise_in_a_shared_thread(app, serve):
@@ -331,37 +380,6 @@ def test_a_stopped_job_does_not_raise_in_a_shared_thread(app, serve):
     may_end.set()
 
 
-@pytest.mark.parametrize("name", ["a", None])
-def test_whatever_a_step_or_job_awaits_emits_by_its_context(app, name):
-    async def speak(word):
-        say(word)
-
-    async def nested():
-        await asyncio.gather(speak("nested"))
-
-    async def work():
-        await asyncio.create_task(speak("await"))
-        await asyncio.gather(speak("gather"))
-        await asyncio.wait([asyncio.create_task(speak("wait"))])
-        await asyncio.shield(nested())
-        async with asyncio.TaskGroup() as group:
-            group.create_task(speak("group"))
-        await asyncio.to_thread(step.emit, "thread")
-
-    @app.task
-    async def job() -> None:
-        await (step.arun(name, work) if name else work())
-
-    @app.task
-    def blocking() -> None:
-        step.run(name, asyncio.run, work()) if name else asyncio.run(work())
-
-    handles = [job.enqueue(), blocking.enqueue()]
-    app.drain()
-    words = ["await", "gather", "wait", "nested", "group", "thread"]
-    assert [stream(it) for it in handles] == [[(name, word) for word in words]] * 2
-
-
 @pytest.mark.parametrize("statement", ["from", "lazy from"])
 def test_an_imported_emit_is_refused(app, statement):
     @app.task
@@ -370,17 +388,17 @@ def test_an_imported_emit_is_refused(app, statement):
         step.run("a", module["speak"])
 
     job.enqueue()
-    with pytest.raises(Reject, match="pass that on"):
+    with pytest.raises(Reject, match="pass it on"):
         app.drain()
 
 
-def test_a_loop_can_capture_emit(app):
+def test_a_round_passes_on_its_emit_or_that_of_its_job(app):
     @app.task
     def job() -> None:
         emit = step.emit
 
         def play(number):
-            step.run("turn", lambda: emit(number))
+            step.run("turn", step.emit if number else emit, number)
             step.sleep("nap", 1)
             return step.done() if number else 1
 
@@ -392,7 +410,7 @@ def test_a_loop_can_capture_emit(app):
 
 
 def test_a_job_has_16_mib_of_output(app):
-    handle = app.task(lambda: say(*["x" * (2**20 - 2)] * 100), name="job").enqueue()
+    handle = app.task(lambda: say(*["x" * (2**20 - 2)] * 100, emit=step.emit), name="job").enqueue()
     app.drain()
     values = [value for _, value in stream(handle)]
     assert (values[-1], values.count("truncated"), len(values) in (16, 17)) == ("truncated", 1, True)
@@ -419,7 +437,7 @@ def test_a_cancel_stops_a_job_at_its_next_save(app, serve):
     def job() -> None:
         try:
             while True:
-                say("word")
+                say("word", emit=step.emit)
                 time.sleep(0.01)
         finally:
             stopped.set()
@@ -439,20 +457,25 @@ def test_saves_are_spaced(proxied, relay):
     @proxied.task
     def job() -> None:
         for index in range(300):
-            say(index)
+            step.emit(index)
             time.sleep(0.001)
+            until(lambda: times)
 
     handle = job.enqueue()
+    started_at = time.monotonic()
     proxied.drain()
     assert [value for _, value in stream(handle)] == list(range(300))
-    assert 2 <= len(times) <= (times[-1] - times[0]) / 0.05 + 2
+    assert 2 <= len(times) <= (times[-1] - started_at) / 0.05 + 2
 
 
 @pytest.mark.parametrize("is_stored", [False, True])
 def test_the_last_output_outlasts_an_outage(proxied, relay, is_stored):
-    failures = []
+    failures, nodes = [], proxied.client._nodes
+    timeout = nodes.timeout
 
     def intercept(route, forward):
+        if len(failures) == 25:
+            nodes.timeout = timeout
         if route != "ack" or len(failures) == 25:
             return forward()
         failures.append(is_stored and forward())
@@ -460,9 +483,11 @@ def test_the_last_output_outlasts_an_outage(proxied, relay, is_stored):
 
     @proxied.task
     def job() -> None:
-        say("a")
+        # The outage outlasts this timeout, which no other request must have.
+        nodes.timeout = 1
+        step.emit("a")
         until(lambda: failures)
-        say("b")
+        step.emit("b")
 
     relay.intercept = intercept
     handle = job.enqueue()
@@ -472,14 +497,14 @@ def test_the_last_output_outlasts_an_outage(proxied, relay, is_stored):
 
 def test_output_that_a_proxy_refuses_fails_the_attempt(proxied, relay):
     relay.intercept = lambda route, forward: httpx.Response(413) if route == "ack" else forward()
-    handle = proxied.task(lambda: say("a"), name="job").enqueue()
+    handle = proxied.task(lambda: step.emit("a"), name="job").enqueue()
     with pytest.raises(InvalidRequestError, match="too large"):
         proxied.drain()
     assert handle.status()["state_name"] == "retrying"
 
 
 def test_a_job_that_reads_events_frees_its_slot(app, serve):
-    child = app.task(lambda: say("a", "b"), name="child")
+    child = app.task(lambda: say("a", "b", emit=step.emit), name="child")
     parent = app.task(lambda: [value for _, value in stream(child.enqueue())], name="parent")
     serve(concurrency=1)
     assert parent.enqueue().result(20) == ["a", "b"]
@@ -503,11 +528,11 @@ def test_a_retry_that_reports_progress_counts_its_output_once(app):
     def job() -> None:
         if current_job().attempt == 1:
             raise ValueError
-        say(*["x" * 1_000_000] * 9, "sent")
+        say(*["x" * 1_000_000] * 9, "sent", emit=step.emit)
         next(it for it in handle.events() if it.value == "sent")
         step.progress(1)
         next(it for it in handle.events() if it.type == "progress")
-        say("last")
+        step.emit("last")
 
     handle = job.enqueue()
     app.drain(skip_delays=True, raise_errors=False)
@@ -521,11 +546,11 @@ def test_a_retry_without_steps_sends_no_output_beyond_the_limit(app, monkeypatch
     @app.task
     def job() -> None:
         if current_job().attempt == 1:
-            say(*["x" * 1_000_000] * 15)
+            say(*["x" * 1_000_000] * 15, emit=step.emit)
             raise ValueError
-        say("sent")
+        step.emit("sent")
         next(it for it in handle.events() if it.value == "sent")
-        say(*["x" * 1_000_000] * 10)
+        say(*["x" * 1_000_000] * 10, emit=step.emit)
 
     handle = job.enqueue()
     app.drain(skip_delays=True, raise_errors=False)

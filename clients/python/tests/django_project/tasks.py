@@ -53,6 +53,11 @@ def ask(question):
     return step.wait_for_signal("wait", "answer") + question
 
 
+@task
+async def speak(word):
+    step.emit(word)
+
+
 @task(takes_context=True)
 def describe(context):
     return {"id": context.task_result.id, "attempt": context.attempt}

@@ -146,30 +146,31 @@ class Interpreter:
     async def run(self, key, name, scope, work, *, writes=False, emits=False, **fields):
         """A step that records its call. `work` gets the transaction, and returns the value."""
 
-        async def function(db=self.db):
+        async def function(emit, db=self.db):
             self.record("call", key=key, past=[*scope.past], **fields)
             try:
                 if emits:
-                    step.emit([key, self.turn, "begins"])
+                    emit([key, self.turn, "begins"])
                 await self.reach(f"inside {key}")
                 value = await work(db)
                 if emits:
-                    step.emit([key, self.turn, "ends"])
+                    emit([key, self.turn, "ends"])
                 return value
             except BaseException:
                 self.record("raised", key=key)
                 raise
 
         async def providing(db=STEP_DB):
-            return await function(db)
+            return await function(step.emit, db)
 
         def providing_blocking(db=STEP_DB):
-            return complete(function(db))
+            return complete(function(step.emit, db))
 
         if writes and not self.db:
             value = await call(step, "run", name, providing if IS_ASYNC else providing_blocking)
         else:
-            value = await call(step, "run", name, as_function(function))
+            plain = (lambda: function(step.emit)) if IS_ASYNC else lambda: complete(function(step.emit))
+            value = await call(step, "run", name, plain)
         self.record("returned", key=key)
         return value
 

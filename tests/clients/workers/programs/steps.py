@@ -61,6 +61,7 @@ app = App(**store_options())
 tasks = {}
 tokens = itertools.count()
 module_cache = []
+own_emit = contextvars.ContextVar("own_emit")
 
 
 @dataclasses.dataclass(slots=True)
@@ -144,6 +145,16 @@ def enqueuer(task, key=None, unique_key=None, delay_ms=None):
     return tasks[task].options(key=key, unique_key=unique_key, delay=delay_ms and delay_ms / 1000)
 
 
+def with_emit(function):
+    """The function of a step, which passes its `step.emit` on to the operations."""
+
+    async def run(emit):
+        with own_emit.set(emit):
+            return await function()
+
+    return (lambda: run(step.emit)) if IS_ASYNC else lambda: complete(run(step.emit))
+
+
 class Interpreter:
     def __init__(self):
         self.job = current_job().id
@@ -166,7 +177,7 @@ class Interpreter:
             await self.perform(script)
             return "x" * size if size else given.get("value", f"{os.getpid()}.{next(tokens)}")
 
-        value = await call(step, "run", name, function if IS_ASYNC else lambda: complete(function()))
+        value = await call(step, "run", name, with_emit(function))
         record("saved", job=self.job, name=name, value=size or value)
         return value
 
@@ -204,20 +215,20 @@ class Interpreter:
 
     async def do_emit(self, values=(), size=None, times=1, ms=0):
         for value in (["x" * size] if size else values) * times:
-            step.emit(value)
+            own_emit.get()(value)
             if ms:
                 await pause(ms / 1000)
 
     def do_emit_and_change(self):
         value = ["emitted"]
-        step.emit(value)
+        own_emit.get()(value)
         value.append("changed")
 
     def do_emit_opaque(self):
-        step.emit(threading.Lock())
+        own_emit.get()(threading.Lock())
 
     def do_emit_later(self, ms):
-        threading.Timer(ms / 1000, step.emit, ["late"]).start()
+        threading.Timer(ms / 1000, own_emit.get(), ["late"]).start()
 
     def do_speak(self, name, words, ms):
         """A step that returns the text which it has emitted. Each call has other words."""
@@ -228,7 +239,7 @@ class Interpreter:
             await self.do_emit(text := [f"{token}/{index} " for index in range(words)], ms=ms)
             return "".join(text)
 
-        return call(step, "run", name, function if IS_ASYNC else lambda: complete(function()))
+        return call(step, "run", name, with_emit(function))
 
     async def do_events(self, id, after=None):
         job = app.job(id)
@@ -615,7 +626,8 @@ def observe(job):
         record("middleware", job=job.id, failed=failed, is_last=job.is_last_attempt)
 
 
-async def interpret(script: list[Any]) -> list[Any]:
+async def perform_job(script, emit):
+    own_emit.set(emit)
     job = current_job()
     record("enter", job=job.id, attempt=job.attempt)
     outputs = await Interpreter().perform(script)
@@ -623,8 +635,12 @@ async def interpret(script: list[Any]) -> list[Any]:
     return outputs
 
 
+async def interpret(script: list[Any]) -> list[Any]:
+    return await perform_job(script, step.emit)
+
+
 def interpret_blocking(script: list[Any]) -> list[Any]:
-    return complete(interpret(script))
+    return complete(perform_job(script, step.emit))
 
 
 def handler_of(script):

@@ -1,6 +1,7 @@
 """Runs one attempt of a Django task, and sends `task_finished` once the broker has stored its outcome."""
 
 import functools
+import inspect
 import logging
 import os
 import socket
@@ -9,6 +10,7 @@ from contextlib import suppress
 from contextvars import Context, copy_context
 from typing import Any, cast
 
+from asgiref.sync import async_to_sync
 from django.db import connections
 
 from .. import views
@@ -17,6 +19,7 @@ from ..client import Client
 from ..errors import MortarMQError, Reject
 from ..message import log
 from ..tasks._runner.execution import Execution, current_execution, logged_error
+from ..tasks._steps.emit import OwnCall
 from . import _results
 from ._framework import FAILED, READY, RUNNING, base, signals
 
@@ -33,7 +36,9 @@ def run(sender: type, client: Client, result: base.TaskResult[..., Any]) -> obje
 
     context = [base.TaskContext(task_result=result)] if result.task.takes_context else []
     try:
-        value = result.task.call(*context, *result.args, **result.kwargs)
+        # `Task.call` would hide the function's own call from `step.emit`.
+        with OwnCall(call := functools.partial(result.task.func, *context, *result.args, **result.kwargs)):
+            value = async_to_sync(_await)(call) if inspect.iscoroutinefunction(call) else call()
     except BaseException as error:
         execution.on_stored = functools.partial(finish, error=error)
         is_death = isinstance(error, Reject) or execution.fields.get("last_attempt")
@@ -65,6 +70,11 @@ def announce(sender: type, result: base.TaskResult[..., Any], error: BaseExcepti
             signals.task_finished.send_robust(sender, task_result=result)
     finally:
         _close_old_connections()
+
+
+async def _await(call: functools.partial[Any]) -> object:
+    with OwnCall(call):
+        return await call()
 
 
 def _start(execution: Execution, client: Client, result: base.TaskResult[..., Any]) -> None:

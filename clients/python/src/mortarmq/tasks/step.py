@@ -291,8 +291,8 @@ if TYPE_CHECKING:
         Call it inside the function of `run`, or anywhere in a job without steps. If that code fails or runs again,
         readers get a `reset` for its output. The value can be JSON or any type that an argument can have.
 
-        Reading `step.emit` binds it to the job and the step, so pass it as a callback without a lambda around it.
-        If an import, another thread, or a task that the step does not await has read it, it raises `Reject`.
+        Read `step.emit` in the body of the step's or task's own function, which binds it to the job and the step. Pass
+        it on from there to any other function, callback or thread. If it is read anywhere else, it raises `Reject`.
         """
 
 else:

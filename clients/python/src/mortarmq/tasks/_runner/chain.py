@@ -3,18 +3,20 @@
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import AsyncExitStack, ExitStack, suppress
 from contextvars import copy_context
+from functools import partial
 from typing import Any, cast
 
 from ..._dispatcher.logs import identify
 from ..._fork import ExitInChild
 from .._steps.branches import current_branch, own_branch
+from .._steps.emit import OwnCall
 from .._steps.lazy_begin import Call
 from .._steps.transactions import Watch
 from ..middleware import Middleware, RunningJob
 from .execution import Execution, Suspension
 
-type Invoke = Callable[[Execution, Mapping[str, object]], Any]
-"""Calls the function with the arguments of the job, and with the provided values by parameter."""
+type Bind = Callable[[Execution, Mapping[str, object]], partial[Any]]
+"""Gives the function the arguments of the job, and the provided values by parameter."""
 
 
 class Chain:
@@ -25,8 +27,8 @@ class Chain:
         provided: By parameter. Those that are not in `middleware` run inside it.
     """
 
-    def __init__(self, invoke: Invoke, middleware: Sequence[Middleware], provided: Mapping[str, Middleware]) -> None:
-        self._invoke = invoke
+    def __init__(self, bind: Bind, middleware: Sequence[Middleware], provided: Mapping[str, Middleware]) -> None:
+        self._bind = bind
         self._provided = provided
         self._layers = list({it.function: it for it in (*middleware, *provided.values())}.values())
 
@@ -71,7 +73,8 @@ class Chain:
     def _call_function(self, execution: Execution, provided: Mapping[str, object]) -> object:
         with _Conclusion(execution):
             try:
-                return self._invoke(execution, provided)
+                with OwnCall(call := self._bind(execution, provided)):
+                    return call()
             finally:
                 if execution.steps:
                     execution.steps.finish()
@@ -80,7 +83,8 @@ class Chain:
     async def _await_function(self, execution: Execution, provided: Mapping[str, object]) -> object:
         with _Conclusion(execution):
             try:
-                return await self._invoke(execution, provided)
+                with OwnCall(call := self._bind(execution, provided)):
+                    return await call()
             finally:
                 if execution.steps:
                     await execution.steps.afinish()

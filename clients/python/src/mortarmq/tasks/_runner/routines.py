@@ -40,7 +40,7 @@ class TaskRoutine:
         self.holds_key = task.holds_key
         self.functions: Sequence[object] = [task.function]
         self._task = task
-        self._chain = Chain(self._invoke, middleware, task.provided)
+        self._chain = Chain(self._bind, middleware, task.provided)
 
     def call(self, execution: Execution) -> object:
         self._check_project(execution)
@@ -66,8 +66,9 @@ class TaskRoutine:
         if project := self._task.project:
             project.check_job(self._task.name, execution.message.headers)
 
-    def _invoke(self, execution: Execution, provided: Mapping[str, object]) -> Any:
-        return self._task.function(**self._task.codec.decode_arguments(execution.message.json()), **provided)
+    def _bind(self, execution: Execution, provided: Mapping[str, object]) -> functools.partial[Any]:
+        arguments = self._task.codec.decode_arguments(execution.message.json())
+        return functools.partial(self._task.function, **arguments, **provided)
 
 
 class DeadRoutine:
@@ -134,13 +135,13 @@ class _DeadHandler:
     def __init__(
         self, function: Callable[..., object], task: Definition, registry: Registry, tracing: Sequence[Middleware]
     ) -> None:
-        def invoke(execution: Execution, provided: Mapping[str, object]) -> object:
+        def bind(execution: Execution, provided: Mapping[str, object]) -> functools.partial[object]:
             payload = execution.arguments_error or execution.message.value
             job = DeadJob(task, execution.fields["dead_letter"], payload, execution.message.tags, registry)
-            return function(job, **provided)
+            return functools.partial(function, job, **provided)
 
         self.is_async = inspect.iscoroutinefunction(function)
-        self.chain = Chain(invoke, tracing, provided_parameters(function))
+        self.chain = Chain(bind, tracing, provided_parameters(function))
 
 
 def check_tasks(registry: Registry, tasks: Sequence[Definition]) -> None:

@@ -33,8 +33,9 @@ if TYPE_CHECKING:
 type Payload = dict[str, object]
 
 _THREADS_MAX = 16
-EMIT_OUTSIDE_STEP = (
-    "a job with steps can emit only inside the function of `step.run`, because every resume repeats the code outside"
+_EMIT_OUTSIDE_STEP = (
+    "a job with steps can emit only inside the function of `step.run`, because every resume repeats the code outside; "
+    "read `step.emit` in that function, or pass it as an argument of `step.run`"
 )
 _EMIT_WITH_CURSOR = (
     "cannot both emit and save a cursor, because a resume would discard its output before the cursor; "
@@ -93,9 +94,7 @@ class Steps(ABC):
         """The errors that every later run gets too, by `id`, each with the name of its step."""
         self.longest_call = 0.0
         """The seconds that the slowest function of a step has taken."""
-        self.running: set[OpenStep] = set()
-        """The steps whose functions are running."""
-        self.has_steps = False
+        self._has_steps = False
         self._has_emitted_outside = False
         self._unsaved: list[Unsaved] = []
         self._passed = 0
@@ -163,17 +162,21 @@ class Steps(ABC):
     def note_step(self) -> None:
         """Precedes every step and every use of a cursor."""
         with self._lock:
-            self.has_steps = True
+            self._has_steps = True
             if self._has_emitted_outside:
-                raise Reject(EMIT_OUTSIDE_STEP)
+                raise Reject(_EMIT_OUTSIDE_STEP)
 
     def emit(self, step: OpenStep | None, text: bytes) -> None:
         """Takes `None` for the code outside steps."""
         with self._lock:
             if step is None:
                 self._has_emitted_outside = True
-                if self.has_steps:
-                    raise Reject(EMIT_OUTSIDE_STEP)
+                if self._has_steps:
+                    refusal = Reject(_EMIT_OUTSIDE_STEP)
+                    # The value may be that of any open step, which must not be saved without it.
+                    for other in self.open:
+                        other.refusal = refusal
+                    raise refusal
             elif step.has_returned:
                 return
             elif step.has_cursor:
@@ -182,15 +185,6 @@ class Steps(ABC):
                 step.has_output = True
             self.values.emit(step.name if step else None, text)
 
-    def refuse_stray_output(self) -> None:
-        """Follows a value without a step. Any that is running may now lack output, so none may be saved."""
-        problem = "step.emit cannot tell to which step a value belongs"
-        refusal = Reject(f"{problem}; use the step's own emit, by reading `emit = step.emit` in its function")
-        with self._lock:
-            for step in self.running:
-                step.refusal = refusal
-                self.refusal = self.refusal or refusal
-
     def note_cursor(self, step: OpenStep) -> None:
         """Precedes a `save` in the function of this step."""
         with self._lock:
@@ -198,13 +192,8 @@ class Steps(ABC):
             if step.has_output and not step.has_returned:
                 raise Reject(f"the step {step.name!r} {_EMIT_WITH_CURSOR}")
 
-    def begin_function(self, step: OpenStep) -> None:
-        with self._lock:
-            self.running.add(step)
-
     def end_function(self, step: OpenStep, *, has_failed: bool) -> None:
         with self._lock:
-            self.running.discard(step)
             step.has_returned = True
             if step.has_output:
                 self.values.end_output(step.name, is_void=has_failed)

@@ -16,6 +16,7 @@ from .._runner.execution import current_execution, inline_tags
 from ..job import Job, JobFailedError, ResultUnavailableError
 from .base import Payload, Steps, signal_timeout, used_signal
 from .branches import current_branch, own_branch
+from .emit import OwnCall
 from .lineage import child_tags
 from .open_step import Ending, OpenStep, Round
 from .outcomes import failure, result_of
@@ -141,7 +142,7 @@ def call_directly(task: Definition, args: Sequence[object], kwargs: Payload) -> 
     """Gives the call steps of its own, even inside a job."""
     function = task.function
     if not task.is_async:
-        with InlineSteps(task) as steps:
+        with InlineSteps(task) as steps, OwnCall(function):
             try:
                 return function(*args, **kwargs)
             finally:
@@ -150,7 +151,7 @@ def call_directly(task: Definition, args: Sequence[object], kwargs: Payload) -> 
     coroutine = function(*args, **kwargs)
 
     async def call() -> object:
-        with InlineSteps(task, asyncio.get_running_loop()) as steps:
+        with InlineSteps(task, asyncio.get_running_loop()) as steps, OwnCall(function):
             try:
                 return await coroutine
             finally:

@@ -93,8 +93,6 @@ class OpenStep:
         self.is_cursor = False
         """Whether it belongs to `save`, and so can be repeated."""
         self.branch = current_branch()
-        self.function_branch = self.branch
-        """Where its function runs, which under `asyncio.to_thread` is a thread."""
         self.is_own = self.branch is own_branch.get()
         """Whether the task's function has called it in its own branch."""
         self.outer = outer if (outer := inside_run.get()) and outer.steps is steps else None

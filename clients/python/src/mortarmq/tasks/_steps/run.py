@@ -19,7 +19,7 @@ from ..middleware import Middleware, RunningJob, provided_parameters
 from .base import Tentative
 from .cancels import saving_cancel, wait_for_cancel
 from .cursors import check_replay
-from .emit import bind_arguments
+from .emit import OwnCall, bind_arguments
 from .errors import cannot_restore, class_of, encode_error, restore_error
 from .lazy_begin import Call
 from .open_step import AsyncStep, Ending, OpenStep, inside_run
@@ -149,7 +149,6 @@ async def _call_and_save(
     token = inside_run.set(step)
     ending = None
     try:
-        steps.begin_function(step)
         ending = await (_call_in_middleware(step, call, provided) if provided else call_function(step, call))
     finally:
         inside_run.reset(token)
@@ -183,7 +182,8 @@ async def _call_and_save(
 
 async def call_function(step: OpenStep, call: Callable[..., Any], /, **provided: object) -> Ending:
     try:
-        with Call(provided.values()):
+        # The round of a loop has no output of its own.
+        with Call(provided.values()), OwnCall(call, step if inside_run.get() is step else None):
             value = call(**provided)
             return Ending(await value if isinstance(step, AsyncStep) and inspect.isawaitable(value) else value)
     except Exception as error:
