@@ -198,6 +198,9 @@ def test_schedules(shell, language):
         until(client.schedules)
         assert client.job(client.run_schedule("report", "task"), wait=60)["result"] == "sent"
 
+        assert shell.run(PROGRAMS[language].format("digests")) == "ann@example.com Asia/Tokyo\n"
+        assert not list(client.schedules("digest"))
+
 
 @pytest.mark.parametrize("language", PROGRAMS)
 def test_worker_serves_the_tasks_of_other_modules(shell, language):

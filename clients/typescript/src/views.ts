@@ -23,7 +23,17 @@ export interface Topic extends TopicSummary {
   /** The messages that wait for the topic's first group, if there are any. */
   unread?: number;
   schema_version: number;
+  /** Absent until a worker has declared the topic's task. */
+  terms?: Terms;
   partition_stats: { index: number; first_seq: number; last_seq: number; depth: number; size_bytes: number }[];
+}
+
+/** How the newest workers of a task want its jobs to be enqueued. */
+export interface Terms {
+  unique?: boolean;
+  debounce_ms?: number;
+  /** The digests of the arguments that a derived key leaves out, by their names. */
+  defaults?: Record<string, string>;
 }
 
 /** `produced = delivered + dropped + dlq + depth` in every response. */

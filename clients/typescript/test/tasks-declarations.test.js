@@ -114,6 +114,7 @@ test("a worker declares at its start, regularly, and at its stop", async (t) => 
     source: "mortarmq",
     settings: { max_attempts: 3 },
     max_priority: 1,
+    terms: {},
     on_dead: true,
   };
   const origin = "test/tasks-declarations.test";

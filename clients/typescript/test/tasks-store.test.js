@@ -30,6 +30,7 @@ function newApp({ own = client, before = () => {}, ...options } = {}) {
   const logger = newLogger();
   return {
     app: new App(own, { name: newName(), store, inlineBytes: 0, logger, ...options }),
+    store,
     values,
     log: logger.lines,
   };
@@ -305,6 +306,25 @@ test("a stored signal goes only to a job of the sender's app", async () => {
   }
   const answers = [await newApp({ name: app.name }).app.job(named.id).signal("go", 1), await dotted.signal("go", 1)];
   assert.deepEqual(answers, Array(2).fill({ accepted: true, value: 1 }));
+});
+
+test("with inlineBytes 0, the broker refuses a signal from a sender without the store", async () => {
+  const { app, store } = newApp();
+  const task = app.task("review", (_input, { step }) => step.waitForSignal("wait", "go"));
+  const job = await task.enqueue();
+  const careless = new App(client, { name: app.name }).job(job.id);
+  const refusal = { name: "InvalidRequestError", code: "TOO_LARGE", remedy: /the `name` and the `store`/ };
+
+  await assert.rejects(careless.signal("go", "secret"), refusal, "the producer has created the topic");
+  await client.updateTopic(task.name, { inline_bytes: null });
+  await app.drain();
+  await assert.rejects(careless.signal("go", "secret"), refusal, "the worker has declared it");
+
+  assert.equal((await careless.signal("empty")).accepted, true);
+  // This sender has the store, but the default inlineBytes.
+  await new App(client, { name: app.name, store }).job(job.id).signal("go", "stored");
+  await app.drain();
+  assert.equal(await job.result(), "stored");
 });
 
 test("a signal after the job's end stores nothing", async () => {

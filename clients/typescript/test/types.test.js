@@ -65,6 +65,23 @@ const PROGRAM = `
   }
   await new App({ store: (await import("mortarmq/tasks")).directoryStore("a"), inlineBytes: 0 }).store.erase({ key: "a" });
 
+  const ocr = app.remote("ocr", { schema: z.object({ page: z.int(), lang: z.string().default("en") }), result: z.coerce.date() });
+  typeOf(await (await ocr.enqueue({ page: 1 })).result()).is<Date>();
+  typeOf((await ocr.schedule("a", { page: 1 }, { cron: "@daily", timeZone: "UTC" })).input?.lang).is<string | undefined>();
+  const count = app.remote<{ text: string }, number>("count");
+  app.task("caller", async (_input, { step }) => {
+    typeOf(await step.wait("b", await step.map("a", count, [{ text: "a" }]))).is<number[]>();
+    // @ts-expect-error
+    await step.start("c", ocr, { page: "1" });
+  });
+  typeOf(await (await app.remote("bare").enqueue()).result()).is<unknown>();
+  // @ts-expect-error
+  await count({ text: "a" });
+  // @ts-expect-error
+  app.remote("options", { unique: true });
+  // @ts-expect-error
+  await resize.schedule("a", { width: 1 }, { cron: "@daily" });
+
   const sweep = app.task("sweep", () => {});
   typeOf(await (await sweep.enqueue()).result()).is<null>();
   await sweep.enqueue(undefined, { delayMs: 1 });

@@ -23,7 +23,7 @@ import { allPages, peek, type PeekOptions } from "./pages.js";
 import { pause, type PauseOptions } from "./pause.js";
 import { locations, produce, storeOnce, type BatchOptions, type StoredFields } from "./publish.js";
 import type { JobQuery } from "./query.js";
-import { runSchedule, scheduleRequest, type ScheduleOptions } from "./schedules.js";
+import { putSchedule, runSchedule, scheduleRequest, type ScheduleOptions } from "./schedules.js";
 import { changeMatches, countJobs, findJobs, type Scope } from "./search.js";
 import type { BulkCancelOptions, BulkOptions, BulkResult, JobCount } from "./search.js";
 import { withoutUnset, type Settings } from "./settings.js";
@@ -364,7 +364,7 @@ export class Client {
   /** Creates or replaces a schedule, which publishes `value` once per occurrence. A repeat changes nothing. */
   async setSchedule(topic: string, name: string, value: unknown, options: ScheduleOptions): Promise<Schedule> {
     checkNoOptions(arguments[4]);
-    return this.#send(scheduleRequest(topic, name, value, options));
+    return putSchedule(this.#nodes, scheduleRequest(topic, name, value, options));
   }
 
   /** A schedule with its next occurrence and counters. */

@@ -3,6 +3,7 @@
 import { randomUUID } from "node:crypto";
 
 import { checkNames } from "../checks.js";
+import { ConflictError } from "../errors.js";
 import {
   checkIdempotencyKey,
   encodeBatch,
@@ -12,7 +13,8 @@ import {
   type PublishOptions,
 } from "../message.js";
 import type { Nodes } from "../nodes.js";
-import { path, type Request } from "../request.js";
+import { path, send, type Request } from "../request.js";
+import type { Schedule } from "../views.js";
 import { locations, storeOnce, type StoredFields } from "./publish.js";
 
 export interface ScheduleOptions extends Pick<PublishOptions, "key" | "headers" | "ttlMs" | "priority"> {
@@ -34,6 +36,16 @@ export function scheduleRequest(topic: string, name: string, value: unknown, opt
 
   const body = { cron, time_zone: timeZone, interval_ms: interval, message };
   return { method: "PUT", path: path(topic, "schedules", name), body, finalCode: "QUOTA_EXCEEDED" };
+}
+
+export async function putSchedule(nodes: Nodes, request: Request): Promise<Schedule> {
+  try {
+    return await send(nodes, request);
+  } catch (error) {
+    if (!(error instanceof ConflictError && error.code === "QUOTA_EXCEEDED")) throw error;
+    const { problem, code, status } = error;
+    throw new ConflictError(problem, { code, status, remedy: "Delete schedules, or give them smaller inputs." });
+  }
 }
 
 export async function runSchedule(

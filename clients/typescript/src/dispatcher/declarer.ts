@@ -35,6 +35,7 @@ export interface TaskDeclaration {
   source: string;
   settings: object;
   max_priority?: number;
+  terms: object;
   schedule?: object;
   on_dead?: true;
 }

@@ -9,6 +9,7 @@ import type { Interruption, JobFields, Order, Report, Settlement, TaskInfo } fro
 import { HandlerTimeoutError, LeaseLostError } from "../errors.js";
 import { Delivery } from "../message.js";
 import { shared } from "../copies.js";
+import { dropUnsetMarks } from "../tasks/json.js";
 import type { Step } from "../tasks/step.js";
 import type { Steps } from "../tasks/steps/attempt.js";
 import type { Codec } from "../tasks/store/codec.js";
@@ -121,7 +122,7 @@ export class Attempt extends Stoppable {
 
   /** Returns a new copy each time. */
   parseInput(): unknown {
-    return this.inputText === undefined ? this.message.json() : parseExactly(this.inputText);
+    return dropUnsetMarks(this.inputText === undefined ? this.message.json() : parseExactly(this.inputText));
   }
 
   /** Settles when the task's function has ended or is suspended. `endFunction` follows it. */

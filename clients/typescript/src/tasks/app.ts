@@ -17,9 +17,10 @@ import { JobHandle } from "./job.js";
 import { listed, type ListedJob } from "./listing.js";
 import { checkOptions, type TaskOptions } from "./options.js";
 import { Registry, type Hook } from "./registry.js";
+import { checkRemoteOptions, type RemoteOptions } from "./remote.js";
 import { scopeOf, type TaskCondition } from "./search.js";
 import type { StoreOptions } from "./store/codec.js";
-import { createTask, type Definition, type RunningJob, type Task } from "./task.js";
+import { createRemote, createTask, type Definition, type RemoteTask, type RunningJob, type Task } from "./task.js";
 import type { DeadHandler } from "./worker/dead.js";
 import { drain, type DrainOptions } from "./worker/drain.js";
 import { TaskWorker, type RunOptions } from "./worker/index.js";
@@ -143,6 +144,30 @@ export class App<Provided = object> {
   }
 
   /**
+   * Names a task of this app whose function is in another program, such as a Python worker. No worker here serves it.
+   * Its options, such as `unique`, are those that its workers declare. Jobs can be enqueued before any has run.
+   *
+   * @example
+   * const ocr = app.remote("ocr", { schema: z.object({ document: z.int() }), result: z.string() });
+   * const mail = app.remote<{ to: string }, null>("mail");
+   */
+  remote<Input = void, Result = unknown, Decoded = Input>(
+    name: string,
+    options?: { schema?: StandardSchema<Input, Decoded>; result?: StandardSchema<unknown, Result> },
+  ): RemoteTask<Exclude<Input, undefined>, Result, Decoded>;
+  remote(name: string, options: RemoteOptions = {}): unknown {
+    if (typeof name !== "string" || name === "" || typeof options === "function" || arguments.length > 2) {
+      throw new TypeError("expected the name of a remote task, and then any schemas; it has no function");
+    }
+    checkRemoteOptions(options);
+
+    const { schema, result } = options;
+    const task = { name: this.#registry.topicOf(name), schema, result, codec: this.#registry.codec };
+    this.#registry.addRemote(task);
+    return createRemote(task, this);
+  }
+
+  /**
    * Surrounds every attempt of every task, inside its timeout. The first middleware is the outermost.
    *
    * @returns This app, with a type that has the values that the middleware passes to `next`.
@@ -184,7 +209,7 @@ export class App<Provided = object> {
 
   /** The handle of a job that any process has enqueued. The type of its result is not checked. */
   job<Result = unknown>(id: string): JobHandle<Result> {
-    return new JobHandle(this.client, idOf(id), this.#registry.codec);
+    return new JobHandle(this.client, idOf(id), { codec: this.#registry.codec });
   }
 
   /**
@@ -195,9 +220,13 @@ export class App<Provided = object> {
    */
   async *jobs(query: JobQuery & TaskCondition = {}): AsyncGenerator<ListedJob, void> {
     const { client } = this;
-    const { tasks, codec } = this.#registry;
+    const { codec } = this.#registry;
     for await (const view of findJobs(...scopeOf(client, this.#registry, query, arguments[1]))) {
-      yield await listed(client, tasks.get(view.topic) ?? { name: view.topic, schema: undefined, codec }, view);
+      yield await listed(
+        client,
+        this.#registry.find(view.topic) ?? { name: view.topic, schema: undefined, codec },
+        view,
+      );
     }
   }
 

@@ -14,13 +14,15 @@ export { JobFailedError, JobHandle, ResultTimeoutError, ResultUnavailableError }
 export type { Progress, ResultOptions } from "./job.js";
 export type { ListedJob } from "./listing.js";
 export type { TaskOptions } from "./options.js";
+export type { TaskSchedule, TaskScheduleOptions } from "./schedules.js";
 export type { TaskCondition } from "./search.js";
 export { SignalTimeoutError, type SignalResult } from "./signals.js";
 export type { ChildOptions, Emit, JobError, SignalOptions, Step, StepOptions, StepWaitOptions } from "./step.js";
 export type { Done } from "./steps/loop.js";
 export type { Store } from "./store/codec.js";
 export { directoryStore } from "./store/directory.js";
-export type { Context, EnqueueOptions, FollowUpOptions, OutboxEnqueueOptions, RunningJob, Task } from "./task.js";
+export type { Context, EnqueueOptions, FollowUpOptions, OutboxEnqueueOptions } from "./task.js";
+export type { RemoteTask, RunningJob, Task } from "./task.js";
 export type { DeadHandler, DeadJob } from "./worker/dead.js";
 export type { DrainOptions } from "./worker/drain.js";
 export type { RunOptions } from "./worker/index.js";

@@ -33,9 +33,9 @@ export class InvalidInputError extends TypeError {
   }
 }
 
-export function checkSchema(schema: unknown): void {
+export function checkSchema(schema: unknown, option = "schema"): void {
   if (schema === undefined || "~standard" in (Object(schema) as object)) return;
-  throw new TypeError("schema must be a Standard Schema validator, such as one of zod 3.24 or later");
+  throw new TypeError(`${option} must be a Standard Schema validator, such as one of zod 3.24 or later`);
 }
 
 export interface Encoded {

@@ -11,11 +11,14 @@ import { currentAttempt } from "../runner/attempt.js";
 import { shareClasses } from "../copies.js";
 import type { Job, JobState } from "../views.js";
 import { readEvents, type EventsOptions, type JobEvent } from "./events.js";
+import { formatIssues } from "./input.js";
+import { dropUnsetMarks } from "./json.js";
 import { GROUP } from "./options.js";
 import { sendSignal, type SignalResult } from "./signals.js";
 import { blankJob, hasStatus, isOver, progressRequest } from "./statuses.js";
 import { Refusal } from "./steps/refusal.js";
-import { Codec, isPacked } from "./store/codec.js";
+import { Codec, isPacked, type Packed } from "./store/codec.js";
+import type { Target } from "./task.js";
 
 export interface ResultOptions {
   /** How long to wait for the job's end; no limit by default. */
@@ -67,23 +70,26 @@ export class ResultTimeoutError extends ResultError {
   override name = "ResultTimeoutError";
 }
 
-/** Gives a wait the codec of a handle, even from another copy of this package. */
-export const CODEC = Symbol.for("mortarmq.codec");
+/** What a handle needs to read a result. */
+export type ResultReader = Pick<Target, "codec" | "result">;
+
+/** Gives a wait the reader of a handle, even from another copy of this package. */
+export const READER = Symbol.for("mortarmq.resultReader");
 
 /** It holds only the job's id, from which `App.job` rebuilds it in any process. */
 export class JobHandle<Result = unknown> {
   readonly id: string;
   readonly #origin: Client;
-  readonly #codec: Codec;
+  readonly #reader: ResultReader;
 
-  constructor(client: Client, id: string, codec = new Codec()) {
+  constructor(client: Client, id: string, reader: ResultReader = { codec: new Codec() }) {
     this.id = id;
     this.#origin = client;
-    this.#codec = codec;
+    this.#reader = reader;
   }
 
-  get [CODEC](): Codec {
-    return this.#codec;
+  get [READER](): ResultReader {
+    return this.#reader;
   }
 
   /** A handle can be older than the broker of a test. */
@@ -105,7 +111,8 @@ export class JobHandle<Result = unknown> {
    * slot meanwhile, and rejects when that job is told to stop. Prefer `step.wait` there.
    *
    * @throws {JobFailedError} It is dead, canceled or dropped.
-   * @throws {ResultUnavailableError} Its result was not stored, is no longer retained or in the store, or would be rounded.
+   * @throws {ResultUnavailableError} Its result was not stored, is no longer retained or in the store, would be rounded,
+   * or fails the `result` schema of a remote task.
    * @throws {ResultTimeoutError} It has not ended within `timeoutMs`.
    */
   async result(options: ResultOptions = {}): Promise<Result> {
@@ -127,10 +134,14 @@ export class JobHandle<Result = unknown> {
       throw new ResultTimeoutError({ ...blankJob(this.id), reason: "unknown" }, problem, { cause: error });
     }
 
-    if (isPacked(job.result)) job = await this.#withResult(job);
+    job = await this.#withResult(job);
     const failure = errorOf(job);
     if (failure) throw failure;
-    return job.result as Result;
+    try {
+      return (await validateResult(this.#reader, job.result)) as Result;
+    } catch (error) {
+      throw (error instanceof Refusal && errorOf({ ...job, result_error: error.message })) || error;
+    }
   }
 
   /** What the job has reported, and how far its wait for other jobs has come. The type of the value is not checked. */
@@ -159,7 +170,7 @@ export class JobHandle<Result = unknown> {
   async signal(name: string, value?: unknown): Promise<SignalResult> {
     checkNoOptions(arguments[2]);
     try {
-      return await sendSignal(nodesOf(this.client), this.#codec, this.id, name, value);
+      return await sendSignal(nodesOf(this.client), this.#reader.codec, this.id, name, value);
     } catch (error) {
       if (!(error instanceof Refusal)) throw error;
       throw new ResultUnavailableError(blankJob(this.id), `already has the signal "${name}", but ${error.message}`);
@@ -215,14 +226,22 @@ export class JobHandle<Result = unknown> {
 
   /** Replaces the reference in a status by the result. */
   async #withResult(job: Job): Promise<Job> {
-    if (!isPacked(job.result)) return job;
+    if (!isPacked(dropUnsetMarks(job.result))) return job;
     try {
-      return { ...job, result: await this.#codec.unpack(job.result) };
+      return { ...job, result: dropUnsetMarks(await this.#reader.codec.unpack(job.result as Packed)) };
     } catch (error) {
       if (isTransient(error)) throw error;
       return { ...job, result: null, result_error: (error as Error).message };
     }
   }
+}
+
+/** Returns the output of the `result` schema, if the job's task has one. */
+export async function validateResult({ result: schema }: ResultReader, json: unknown): Promise<unknown> {
+  if (!schema) return json;
+  const validation = await schema["~standard"].validate(json);
+  if (validation.issues) throw new Refusal(`it fails its schema at ${formatIssues(validation.issues, "result")}`);
+  return validation.value;
 }
 
 /** Why a job has no result, if it has none. */

@@ -37,6 +37,19 @@ function hasHugeText(json: unknown): boolean {
   return typeof json === "object" && json !== null && Object.values(json).some(hasHugeText);
 }
 
+/** Deletes the members with which Python notes the fields that a model has left at their defaults. Returns `json`. */
+export function dropUnsetMarks<T>(json: T): T {
+  // Any producer can send JSON that is too deep for recursion.
+  for (const pending: unknown[] = [json]; pending.length > 0;) {
+    const value = pending.pop();
+    if (typeof value !== "object" || value === null) continue;
+
+    if ("mortarmq_unset" in value) delete value.mortarmq_unset;
+    for (const item of Object.values(value)) if (typeof item === "object") pending.push(item);
+  }
+  return json;
+}
+
 /** Says why a JSON value is too large, if it is. */
 export function findExcess(json: unknown, subject: string, max: number, isStorable = true): string | undefined {
   const bytes = Buffer.byteLength(stringify(json));

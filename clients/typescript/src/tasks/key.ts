@@ -2,11 +2,19 @@
 
 import { createHash } from "node:crypto";
 
+import { isObject } from "../checks.js";
 import { stringify } from "./json.js";
 
-export function deriveKey(task: string, payload: unknown): string {
-  const text = canonical([task, payload]);
+/** @param defaults The digests of the arguments that the task's own language leaves out, by their names. */
+export function deriveKey(task: string, payload: unknown, defaults?: Record<string, string>): string {
+  const text = canonical([task, defaults && isObject(payload) ? withoutDefaults(payload, defaults) : payload]);
   return "sha256:" + sha256(text);
+}
+
+function withoutDefaults(payload: object, defaults: Record<string, string>): object {
+  const isDefault = (name: string, value: unknown): boolean =>
+    Object.hasOwn(defaults, name) && defaults[name] === sha256(canonical(value)).slice(0, 16);
+  return Object.fromEntries(Object.entries(payload).filter(([name, value]) => !isDefault(name, value)));
 }
 
 export function sha256(data: string | Uint8Array): string {

@@ -9,10 +9,11 @@ import { readTags, TAGS_HEADER } from "../tags.js";
 import type { Job, JobMessage } from "../views.js";
 import { findPacked, validate } from "./input.js";
 import { JobHandle } from "./job.js";
+import { dropUnsetMarks } from "./json.js";
 import { GROUP } from "./options.js";
 import { Refusal } from "./steps/refusal.js";
 import type { Owner } from "./store/codec.js";
-import type { Definition } from "./task.js";
+import type { Target } from "./task.js";
 import { isTopicMissing } from "./topic.js";
 
 /** A job with its input. */
@@ -28,11 +29,7 @@ export interface ListedJob<Input = unknown, Result = unknown> extends JobHandle<
   readonly inputError?: string;
 }
 
-export async function* listTaskJobs(
-  client: Client,
-  task: Definition,
-  state: JobFilter,
-): AsyncGenerator<ListedJob, void> {
+export async function* listTaskJobs(client: Client, task: Target, state: JobFilter): AsyncGenerator<ListedJob, void> {
   try {
     for await (const view of client.listJobs(task.name, state, { group: GROUP, includeMessages: true })) {
       yield await listed(client, task, view);
@@ -46,13 +43,15 @@ export async function* listTaskJobs(
 export async function listed(client: Client, task: Decoder, view: Job): Promise<ListedJob> {
   if (!Object.hasOwn(view, "id")) throw new ForbiddenError(`listing the jobs of ${task.name} needs the grant \`read\``);
 
-  const tags = readTags(view.message?.headers?.find(({ name }) => name === TAGS_HEADER)?.value);
-  const details = { view, task: task.name, tags, ...(await inputOf(task, view)) };
-  return Object.assign(new JobHandle(client, view.id, task.codec), details);
+  const { message } = view;
+  const input = message ? await inputOf(task, bytesOf(message), message) : { inputError: "the message is unavailable" };
+  const tags = readTags(message?.headers?.find(({ name }) => name === TAGS_HEADER)?.value);
+  const details = { view, task: task.name, tags, ...input };
+  return Object.assign(new JobHandle(client, view.id, task), details);
 }
 
 /** The inputs of the jobs that are pending, delayed or retrying, in the order in which they were stored. */
-export async function listWaitingInputs(client: Client, task: Definition): Promise<unknown[]> {
+export async function listWaitingInputs(client: Client, task: Target): Promise<unknown[]> {
   // A job can become due between two lists, and is then in both.
   const jobs = new Map<string, ListedJob>();
   for (const state of ["delayed", "retrying", "pending"] as const) {
@@ -79,12 +78,12 @@ function bytesOf({ value_base64 }: JobMessage): Buffer {
   return Buffer.from(value_base64, "base64");
 }
 
-type Decoder = Pick<Definition, "name" | "schema" | "codec">;
-type Decoded = Pick<ListedJob, "input" | "inputError">;
+type Decoder = Pick<Target, "name" | "schema" | "result" | "codec">;
+export type Decoded = Pick<ListedJob, "input" | "inputError">;
 
-async function inputOf(task: Decoder, { message }: Job): Promise<Decoded> {
-  if (!message) return { inputError: "the message is unavailable" };
-  return decodeInput(task, bytesOf(message), message).catch((error: unknown) => {
+/** As `decodeInput`, but it throws only in an outage. */
+export async function inputOf(task: Decoder, value: Uint8Array, owner: Owner): Promise<Decoded> {
+  return decodeInput(task, value, owner).catch((error: unknown) => {
     if (isTransient(error)) throw error;
     return unreadable(error);
   });
@@ -99,7 +98,7 @@ export async function decodeInput(task: Decoder, value: Uint8Array, owner: Owner
   let text;
   try {
     text = packed ? await task.codec.read(packed, owner) : Buffer.from(value).toString();
-    const payload = parseExactly(text);
+    const payload = dropUnsetMarks(parseExactly(text));
     return { input: task.schema ? await validate(task.name, task.schema, payload) : payload };
   } catch (error) {
     if (text === undefined && !(error instanceof Refusal)) throw error;

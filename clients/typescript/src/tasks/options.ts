@@ -1,7 +1,9 @@
 /** The options of a task, and the broker's settings that they stand for. */
 
 import { checkFlag, checkNames, isIntegerIn } from "../checks.js";
+import type { Terms } from "../views.js";
 import { checkSchema } from "./input.js";
+import type { Target } from "./task.js";
 
 /** A worker declares these to the broker, which resets an option once no live worker of the app declares it. */
 export interface TaskOptions<Input = unknown> {
@@ -109,13 +111,17 @@ export function headersOf(task: string, options: TaskOptions): Record<string, st
   return { [isUnique(options) ? "mortarmq-unique" : "mortarmq-distinct"]: task };
 }
 
-/** The settings that the options give, under the broker's names. */
-export function settingsOf(options: TaskOptions): Record<string, string | number | boolean> {
+/** The settings that a task's options and its app's store give, under the broker's names. */
+export function settingsOf({ options, codec }: Target): Record<string, string | number | boolean> {
+  // The first worker of a remote task can add priorities only to a topic with one partition.
+  if (!options) return { partitions: 1 };
+
   const settings: Record<string, string | number | boolean> = {};
   for (const [name, setting] of SETTINGS) {
     const value = options[name];
     if (value !== undefined) settings[setting] = value;
   }
+  if (codec.hasStore) settings.inline_bytes = codec.inlineBytes;
   if (options.ordered !== undefined) settings.order = options.ordered ? "key" : "none";
   if (options.fair !== undefined) settings.fair = options.fair;
   // Only a fair group looks ahead for a job's successor.
@@ -123,6 +129,11 @@ export function settingsOf(options: TaskOptions): Record<string, string | number
   // A limit per key that an earlier version has set would keep the group fair.
   if (options.fair === false) Object.assign(settings, { max_leases_per_key: 0, key_interval_ms: 0 });
   return settings;
+}
+
+/** What the producer of a remote task must know beside the settings. */
+export function termsOf(options: TaskOptions): Terms {
+  return { unique: isUnique(options) || undefined, debounce_ms: options.debounceMs };
 }
 
 /** The options that are numbers, with their settings. */

@@ -1,29 +1,29 @@
 /** Stores the jobs of one task: at once, through the outbox, or with the ack of another job. */
 
 import { randomUUID } from "node:crypto";
-import { types } from "node:util";
 
-import { checkFlag, checkNames, isIntegerIn, warn } from "../checks.js";
+import { checkFlag, checkNames, warn } from "../checks.js";
 import { nodesOf, type Client } from "../client/index.js";
 import { produce } from "../client/publish.js";
 import { shared } from "../copies.js";
 import { ConflictError, InvalidRequestError } from "../errors.js";
-import { checkIdempotencyKey, encodeBatch, HAS_DATE, type Outgoing } from "../message.js";
+import { checkIdempotencyKey, encodeBatch, type Outgoing } from "../message.js";
 import { encodeRow, insertPrepared } from "../outbox.js";
 import { BATCH_BYTES_MAX } from "../request.js";
 import { currentAttempt } from "../runner/attempt.js";
-import { delayUntil, FollowUps, type Target } from "../runner/follow-ups.js";
-import { checkTags, inheritTags, TAGS_HEADER } from "../tags.js";
+import { FollowUps } from "../runner/follow-ups.js";
+import { persist } from "../runner/persist.js";
+import { inheritTags } from "../tags.js";
 import type { Topic } from "../views.js";
-import { encodeInput } from "./input.js";
+import { Encoder, publishOptions, UPLOAD, type Encoded } from "./encoder.js";
+import { encodeInput, type Encoded as EncodedInput } from "./input.js";
 import { JobHandle } from "./job.js";
-import { deriveKey } from "./key.js";
-import { headersOf, isUnique } from "./options.js";
+import { encodeRemoteInput, encoderOf, READING_MAX_AGE_MS, rereadTopic } from "./remote.js";
 import { enclosure } from "./steps/enclosure.js";
 import { isInProvidedTransaction } from "./steps/transactions.js";
 import type { Codec, Upload } from "./store/codec.js";
-import type { Definition, EnqueueOptions, FollowUpOptions, OutboxEnqueueOptions } from "./task.js";
-import { asMessage, isTopicMissing, openTopic, priorityConflict } from "./topic.js";
+import type { EnqueueOptions, FollowUpOptions, OutboxEnqueueOptions, Target } from "./task.js";
+import { isTopicMissing, openTopic, priorityConflict } from "./topic.js";
 
 /** A task, as the steps of another see it. */
 export interface Child {
@@ -31,124 +31,125 @@ export interface Child {
   readonly client: Client;
   readonly producer: Producer;
   readonly codec: Codec;
-  /** Whether one of its jobs blocks or supersedes another with the same key. */
-  readonly hasExclusiveKeys: boolean;
-  /** Calls its function directly. */
-  call(input: unknown, provided: unknown, tags?: readonly string[]): Promise<unknown>;
+  /** Calls its function directly. A remote task has none. */
+  readonly call: ((input: unknown, provided: unknown, tags?: readonly string[]) => Promise<unknown>) | undefined;
 }
 
 export const children = shared("children", () => new WeakMap<object, Child>());
 
 export function childOf(task: unknown): Child {
   const child = children.get(task as object);
-  if (!child) throw new TypeError("expected the name of a step, and then a task from `app.task`");
+  if (!child) throw new TypeError("expected the name of a step, and then a task from `app.task` or `app.remote`");
   return child;
 }
 
-/** A symbol, because a message may have no unknown names. */
-const UPLOAD = Symbol("upload");
+/** A topic, as a producer has last read it. */
+interface Reading {
+  topic: Promise<Topic>;
+  /** When a remote task reads it again, by `performance.now`. */
+  expiresAt: number;
+}
 
-/** A job that is ready for its request. */
-export type Encoded = JobOptions & { value: unknown; [UPLOAD]?: Upload };
-type JobOptions = EnqueueOptions & { headers?: Record<string, string> };
+/** Repeats a request during an outage. */
+type Persist = (request: () => Promise<Topic>) => Promise<Topic>;
 
 export class Producer {
-  readonly #task: Definition;
-  /** Concurrent first enqueues share one lookup or creation. */
-  readonly #topics = new WeakMap<Client, Promise<Topic>>();
+  readonly task: Target;
+  /** Absent for a remote task, whose rules can change. */
+  readonly #encoder: Encoder | undefined;
+  /** Concurrent enqueues share one lookup or creation. */
+  readonly #readings = new WeakMap<Client, Reading>();
   #hasWarnedOfKey = false;
 
-  constructor(task: Definition) {
-    this.#task = task;
+  constructor(task: Target) {
+    const { name, codec, options } = task;
+    this.task = task;
+    this.#encoder = options && new Encoder({ name, codec, options });
   }
 
   async enqueue(client: Client, input: unknown, given: EnqueueOptions): Promise<JobHandle> {
-    const { name, schema, codec } = this.#task;
     const options = this.#checkDirect(given);
-    this.#check(options);
-    const { payload } = await encodeInput(name, schema, input);
+    const job = await this.#encode(client, input, options);
 
-    const jobOptions = this.#jobOptions(options, payload);
-    const { json, upload } = codec.pack(payload, jobOptions);
-    const published = await this.#publish(client, jobOptions, upload && [upload], () =>
-      client.publish(name, asMessage(json), publishOptions(jobOptions)),
-    );
-    return new JobHandle(client, published.id, codec);
+    const published = await this.#publish(client, [job], () => {
+      const { value, ...others } = publishOptions(job);
+      return client.publish(this.task.name, value, others);
+    });
+    return new JobHandle(client, published.id, this.task);
   }
 
   async enqueueMany(client: Client, inputs: readonly unknown[], given: EnqueueOptions): Promise<JobHandle[]> {
     const { idempotencyKey = randomUUID(), ...options } = this.#checkDirect(given);
     checkIdempotencyKey(idempotencyKey);
 
-    const jobs = await this.encodeMany(inputs, options);
+    const payloads = await this.encodeInputs(inputs);
+    const encoder = await this.encoderFor(client, options);
+    const jobs = payloads.map((payload) => encoder.encode(payload, options));
     if (jobs.length === 0) return [];
 
     const request = { headers: { "idempotency-key": encodeURI(idempotencyKey) }, sizeMax: BATCH_BYTES_MAX };
     const published = await this.publishMany(client, jobs, (messages) =>
-      produce(nodesOf(client), this.#task.name, messages, idempotencyKey, request),
+      produce(nodesOf(client), this.task.name, messages, idempotencyKey, request),
     );
-    return published.map(({ id }) => new JobHandle(client, id, this.#task.codec));
+    return published.map(({ id }) => new JobHandle(client, id, this.task));
   }
 
-  /** Validates a batch without a request. `defaultKey` is that of the jobs' parent. */
-  async encodeMany(inputs: readonly unknown[], options: EnqueueOptions, defaultKey?: string): Promise<Encoded[]> {
-    const { name, schema, codec } = this.#task;
+  /** Validates an input, and copies it before it returns. */
+  encodeInput(input: unknown): Promise<EncodedInput> {
+    const { name, schema, options } = this.task;
+    return options ? encodeInput(name, schema, input) : encodeRemoteInput(this.task, input);
+  }
+
+  /** Returns the payloads of a batch. */
+  async encodeInputs(inputs: readonly unknown[]): Promise<unknown[]> {
     if (!Array.isArray(inputs)) throw new TypeError("inputs must be an array");
     if (inputs.length > BATCH_MAX) throw new RangeError(`a batch has up to ${BATCH_MAX} jobs, not ${inputs.length}`);
-    this.#check(options);
+    const encoded = await Promise.all(Array.from(inputs, (input) => this.encodeInput(input)));
+    return encoded.map(({ payload }) => payload);
+  }
 
-    const encoded = await Promise.all(Array.from(inputs, (input) => encodeInput(name, schema, input)));
-    const keyed = { ...options, key: options.key ?? defaultKey };
-    return encoded.map(({ payload }) => {
-      const jobOptions = this.#jobOptions(keyed, payload);
-      const { json, upload } = codec.pack(payload, jobOptions);
-      return { ...jobOptions, value: asMessage(json), [UPLOAD]: upload };
-    });
+  /** Checks the options by the task's current rules, and returns those. Only a remote task needs a request for that. */
+  async encoderFor(client: Client, options: EnqueueOptions, persist: Persist = (read) => read()): Promise<Encoder> {
+    const encoder = this.#encoder ?? (await this.#readRules(client, options, persist));
+    encoder.check(options);
+
+    if (options.key !== undefined && encoder.ignoresKeys && !this.#hasWarnedOfKey) {
+      this.#hasWarnedOfKey = true;
+      warn(`the task ${this.task.name}: jobs of one key run in parallel, because it does not have ordered: true`);
+    }
+    return encoder;
   }
 
   /** Calls `send` with the messages of at least one job, when their topic is ready and the store has their inputs. */
   publishMany<T>(client: Client, jobs: Encoded[], send: (messages: Outgoing[]) => Promise<T>): Promise<T> {
-    const uploads = jobs.flatMap((job) => job[UPLOAD] ?? []);
-    // The jobs differ at most in their derived keys, so the first shows what the topic must support.
-    return this.#publish(client, jobs[0] as Encoded, uploads, () => send(jobs.map(publishOptions)));
+    return this.#publish(client, jobs, () => send(jobs.map(publishOptions)));
   }
 
   /** A job's commits and waits go to its own cluster, where no worker of another app may ever look. */
   checkNodes(client: Client, urls: readonly string[]): void {
     if (nodesOf(client).urls.some((url) => urls.includes(url))) return;
-    throw new TypeError(`the app of ${this.#task.name} has other nodes than this job's, so use \`enqueue\``);
-  }
-
-  /** The error of a job that would run beside the others although its task is ordered. */
-  missingKey({ key }: EnqueueOptions): string | undefined {
-    const { name, options } = this.#task;
-    if (key || isUnique(options) || !options.ordered) return undefined;
-    const remedy = 'pass `{ key }`, or `{ key: "all" }` to run all jobs one at a time';
-    return `${name}: a job of an ordered task needs a key; ${remedy}`;
+    throw new TypeError(`the app of ${this.task.name} has other nodes than this job's, so use \`enqueue\``);
   }
 
   async insert(client: Client, input: unknown, given: OutboxEnqueueOptions): Promise<string> {
-    const { name, schema, codec } = this.#task;
     checkNames(given, OUTBOX_OPTIONS, "the options with a connection");
     const { connection, table, ...options } = given;
-    this.#check(options);
+    this.#encoder?.check(options);
 
     return insertPrepared(connection, async () => {
-      const { payload } = await encodeInput(name, schema, input);
-      const jobOptions = this.#jobOptions(options, payload);
-
+      const job = await this.#encode(client, input, options);
       // The relay creates no topic, so the row would be stuck without one.
-      this.#checkPriority(client, await this.#topicOf(client), jobOptions);
-      const { json, upload } = codec.pack(payload, jobOptions);
-      if (upload) await this.#put(client, [upload]);
-      return encodeRow(name, asMessage(json), { ...publishOptions(jobOptions), table });
+      await this.#prepare(client, this.#topicOf(client), [job]);
+
+      const { value, ...others } = publishOptions(job);
+      return encodeRow(this.task.name, value, { ...others, table });
     });
   }
 
   async followUp(client: Client, input: unknown, options: FollowUpOptions): Promise<void> {
-    const { name, schema, codec } = this.#task;
+    const { name } = this.task;
     checkNames(options, CHILD_OPTIONS, "the options of a follow-up");
-    this.#check(options);
+    this.#encoder?.check(options);
 
     const attempt = currentAttempt.getStore();
     if (!attempt || attempt.hasReturned) {
@@ -166,101 +167,69 @@ export class Producer {
     const tags = inheritTags(name, attempt.message.tags, options.tags);
 
     attempt.followUps ??= new FollowUps();
-    const target: Target = { name, reopen: () => this.#open(client), put: (uploads) => this.#put(client, uploads) };
+    const target = { name, reopen: () => this.#open(client), put: (uploads: Upload[]) => this.#put(client, uploads) };
     await attempt.followUps.add(target, async () => {
-      const { payload } = await encodeInput(name, schema, input);
-      const jobOptions = this.#jobOptions({ ...options, tags }, payload);
+      const job = await this.#encode(client, input, { ...options, tags }, (read) =>
+        persist({ attempt, nodes: nodesOf(client), log: attempt.log, signal: attempt.signal }, `look up ${name}`, read),
+      );
       // In an outage, a request would keep the function from finishing. The commit creates a missing topic.
-      if (jobOptions.priority) this.#checkPriority(client, await this.#topicOf(client), jobOptions);
+      if (job.priority) this.#checkPriority(client, await this.#topicOf(client), job);
 
-      const { json, upload } = codec.pack(payload, jobOptions);
-      const [message] = encodeBatch([{ ...publishOptions(jobOptions), value: asMessage(json) }]);
-      return { message: message as object, runAt: options.runAt, upload };
+      const [message] = encodeBatch([publishOptions(job)]);
+      return { message: message as object, runAt: options.runAt, upload: job[UPLOAD] };
     });
   }
 
-  /** Adds the key, the delay and the headers that the task implies. */
-  #jobOptions({ uniqueKey, tags, ...given }: EnqueueOptions, payload: unknown): JobOptions {
-    const { name, options } = this.#task;
-    const problem = this.missingKey(given);
-    if (problem) throw new TypeError(problem);
-
-    const key = isUnique(options) ? (uniqueKey ?? deriveKey(name, payload)) : given.key;
-    const tagged = tags?.length ? { [TAGS_HEADER]: JSON.stringify(checkTags(tags)) } : undefined;
-    if (!key) return tagged ? { ...given, headers: tagged } : given;
-    const headers = { ...headersOf(name, options), ...tagged };
-    return { ...given, key, delayMs: given.delayMs ?? options.debounceMs, headers };
+  async #encode(client: Client, input: unknown, options: EnqueueOptions, persist?: Persist): Promise<Encoded> {
+    const { payload } = await this.encodeInput(input);
+    return (await this.encoderFor(client, options, persist)).encode(payload, options);
   }
 
   /** Checks jobs that are sent at once, and returns the options of their messages. */
   #checkDirect(given: EnqueueOptions): EnqueueOptions {
     checkNames(given, ENQUEUE_OPTIONS);
     const { immediate, ...options } = given;
-    checkFlag("immediate", immediate);
-    if (immediate || !isInProvidedTransaction()) return options;
-
-    const problem = "this job's middleware has a transaction open, and the new job would run even after its rollback";
-    const remedy = "use `followUp`, or `{ connection: db }` with an outbox, or `{ immediate: true }` to send it anyway";
-    throw new Error(`${this.#task.name}: ${problem}; ${remedy}`);
+    this.checkOutsideTransaction(immediate, "use `followUp`, or `{ connection: db }` with an outbox");
+    return options;
   }
 
-  #check(options: EnqueueOptions): void {
-    const { runAt, delayMs, priority, key } = options;
-    const { maxPriority = 0, ordered, fair, debounceMs } = this.#task.options;
+  checkOutsideTransaction(immediate: boolean | undefined, remedy: string): void {
+    checkFlag("immediate", immediate);
+    if (immediate || !isInProvidedTransaction()) return;
 
-    if (runAt !== undefined && !(types.isDate(runAt) && Number.isFinite(runAt.getTime()))) {
-      throw new TypeError("runAt must be a valid Date");
-    }
-    if (runAt !== undefined && delayMs !== undefined) throw new TypeError("pass runAt or delayMs, not both");
-    for (const name of ["delayMs", "ttlMs"] as const) {
-      const value = options[name] ?? 0;
-      if (value < 0) throw new RangeError(`${name} must be at least 0, not ${value}`);
-    }
-    if (priority !== undefined && !isIntegerIn(priority, 0, maxPriority)) {
-      throw new RangeError(`priority must be from 0 to the maxPriority of ${this.#task.name}, which is ${maxPriority}`);
-    }
-
-    if (debounceMs && (runAt ?? delayMs) !== undefined) {
-      throw new TypeError(`the debounceMs of ${this.#task.name} delays each job, so omit delayMs and runAt`);
-    }
-    checkKeys(this.#task, options);
-    checkTags(options.tags ?? []);
-
-    if (key !== undefined && fair === false && !ordered && !this.#hasWarnedOfKey) {
-      this.#hasWarnedOfKey = true;
-      warn(`the task ${this.#task.name}: jobs of one key run in parallel, because it does not have ordered: true`);
-    }
+    const problem = "this job's middleware has a transaction open, and the new job would run even after its rollback";
+    throw new Error(`${this.task.name}: ${problem}; ${remedy}, or \`{ immediate: true }\` to send it anyway`);
   }
 
   /** Calls `send` when the topic is ready, and once more if it has to be created again. */
-  async #publish<T>(
-    client: Client,
-    options: EnqueueOptions,
-    uploads: Upload[] | undefined,
-    send: () => Promise<T>,
-    mayRecreate = true,
-  ): Promise<T> {
+  async #publish<T>(client: Client, jobs: Encoded[], send: () => Promise<T>, mayRecreate = true): Promise<T> {
     const opening = this.#topicOf(client);
-    this.#checkPriority(client, await opening, options);
-    if (uploads?.length) await this.#put(client, uploads);
+    await this.#prepare(client, opening, jobs);
 
     try {
       return await send();
     } catch (error) {
-      if (error instanceof InvalidRequestError && error.code === "TOO_LARGE" && !this.#task.codec.hasStore) {
+      if (error instanceof InvalidRequestError && error.code === "TOO_LARGE" && !this.task.codec.hasStore) {
         const { problem, code, status } = error;
         throw new InvalidRequestError(problem, { code, status, remedy: "Give the app a `store` for larger inputs." });
       }
       if (!mayRecreate || !isTopicMissing(error)) throw error;
     }
-    if (this.#topics.get(client) === opening) this.#topics.delete(client);
-    return this.#publish(client, options, uploads, send, false);
+    if (this.#readings.get(client)?.topic === opening) this.#readings.delete(client);
+    return this.#publish(client, jobs, send, false);
+  }
+
+  async #prepare(client: Client, topic: Promise<Topic>, jobs: Encoded[]): Promise<void> {
+    // The jobs differ at most in their derived keys, so the first shows what the topic must support.
+    this.#checkPriority(client, await topic, jobs[0] as Encoded);
+    const uploads = jobs.flatMap((job) => job[UPLOAD] ?? []);
+    if (uploads.length > 0) await this.#put(client, uploads);
   }
 
   async #put(client: Client, uploads: Upload[]): Promise<void> {
-    const { name, codec } = this.#task;
+    const { name, codec } = this.task;
     if ((await this.#topicOf(client)).schema_version > 0) {
-      this.#topics.delete(client);
+      this.#readings.delete(client);
       const remedy = "Raise the app's inlineBytes, or check the input with the task's `schema` instead.";
       throw new ConflictError(`the topic ${name} has a schema, which cannot check an input in the store`, { remedy });
     }
@@ -269,41 +238,37 @@ export class Producer {
 
   #checkPriority(client: Client, topic: Topic, options: EnqueueOptions): void {
     if ((options.priority ?? 0) > (topic.max_priority ?? 0)) {
-      this.#topics.delete(client);
-      throw priorityConflict(topic, this.#task.options.maxPriority ?? 0);
+      this.#readings.delete(client);
+      throw priorityConflict(topic, this.task.options?.maxPriority ?? options.priority ?? 0);
     }
   }
 
   /** Sends requests only for the first job. */
   #topicOf(client: Client): Promise<Topic> {
-    return this.#topics.get(client) ?? this.#open(client);
+    return this.#readings.get(client)?.topic ?? this.#open(client);
   }
 
-  #open(client: Client): Promise<Topic> {
-    const opening = openTopic(client, this.#task);
-    this.#topics.set(client, opening);
-    opening.catch(() => this.#topics.delete(client));
-    return opening;
-  }
-}
+  /** The rules of a remote task, as they were at most `READING_MAX_AGE_MS` ago. */
+  async #readRules(client: Client, options: EnqueueOptions, persist: Persist): Promise<Encoder> {
+    const reading = this.#readings.get(client);
+    const last = await persist(() => this.#topicOf(client));
 
-/** Both options set the key of the message, but only `uniqueKey` lets one job supersede another. */
-function checkKeys({ name, options }: Definition, { key, uniqueKey }: EnqueueOptions): void {
-  if (!isUnique(options) && uniqueKey !== undefined) {
-    throw new TypeError(`${name}: uniqueKey has no effect without unique or debounceMs; pass key`);
+    // A worker that has started since the reading may take the options that it refuses.
+    const isStale = reading && (performance.now() >= reading.expiresAt || !encoderOf(this.task, last).takes(options));
+    if (isStale && this.#readings.get(client) === reading) void this.#open(client, last);
+    return encoderOf(this.task, await persist(() => this.#topicOf(client)));
   }
-  if (isUnique(options) && key !== undefined) {
-    const remedy = "omit it, or pass `{ uniqueKey }` to supersede jobs whatever their input";
-    throw new TypeError(`${name}: a unique or debounced task takes no key; ${remedy}`);
-  }
-  if (!["string", "undefined"].includes(typeof uniqueKey)) throw new TypeError(`${name}: uniqueKey must be a string`);
-  if (uniqueKey === "") throw new RangeError("an empty key supersedes no job; omit it to derive one from the input");
-}
 
-function publishOptions<Options extends EnqueueOptions>(options: Options): Omit<Options, "runAt"> {
-  if (!("runAt" in options)) return options;
-  const { runAt, ...others } = options;
-  return runAt ? { ...others, delayMs: delayUntil(runAt), [HAS_DATE]: true } : others;
+  #open(client: Client, last?: Topic): Promise<Topic> {
+    const topic = last ? rereadTopic(client, this.task, last) : openTopic(client, this.task);
+    const reading = { topic, expiresAt: Infinity };
+    this.#readings.set(client, reading);
+    topic.then(
+      () => (reading.expiresAt = performance.now() + READING_MAX_AGE_MS),
+      () => this.#readings.delete(client),
+    );
+    return topic;
+  }
 }
 
 /** The broker's limit on the messages of a batch, and on the jobs of a wait. */

@@ -4,7 +4,7 @@ import { warn } from "../checks.js";
 import { shared } from "../copies.js";
 import type { Middleware } from "../runner/middleware.js";
 import { Codec, type StoreOptions } from "./store/codec.js";
-import type { Definition } from "./task.js";
+import type { Definition, Target } from "./task.js";
 import type { DeadHandler } from "./worker/dead.js";
 
 export type Hook = () => unknown;
@@ -19,6 +19,8 @@ export class Registry {
   readonly codec: Codec;
   /** By the names of their topics. */
   readonly tasks = new Map<string, Definition>();
+  /** Apart from `tasks`, so that no worker serves or declares them. */
+  readonly remotes = new Map<string, Target>();
   readonly middleware: Middleware[] = [];
   readonly startHooks: Hook[] = [];
   readonly stopHooks: Hook[] = [];
@@ -43,8 +45,18 @@ export class Registry {
     return this.name === undefined ? task : `${this.name}.${task}`;
   }
 
+  /** A task or a remote task. */
+  find(topic: string): Target | undefined {
+    return this.tasks.get(topic) ?? this.remotes.get(topic);
+  }
+
+  addRemote(task: Target): void {
+    this.#checkNew(task);
+    this.remotes.set(task.name, task);
+  }
+
   add(task: Definition): void {
-    if (this.tasks.has(task.name)) throw new TypeError(`the app already has a task named ${task.name}`);
+    this.#checkNew(task);
     onDeclare.get(task.handler)?.(task.name);
     if (this.workers.values().some(({ tasks }) => !tasks)) {
       warn(`the task ${task.name} is not served, because the worker has already started`);
@@ -72,6 +84,9 @@ export class Registry {
     const tasks = names.map((name: string) => {
       const task = this.tasks.get(name) ?? this.tasks.get(this.topicOf(name));
       if (task) return task;
+      if (this.find(name) ?? this.find(this.topicOf(name))) {
+        throw new TypeError(`${name} is a remote task, so no worker of this program can serve it`);
+      }
       throw new TypeError(`unknown task ${JSON.stringify(name)}; expected one of ${[...this.tasks.keys()].join(", ")}`);
     });
     return [...new Set(tasks)];
@@ -80,6 +95,10 @@ export class Registry {
   /** The functions that run when a job of a task dies, in order. */
   deadHandlersOf(task: Definition): DeadHandler[] {
     return [...task.deadHandlers, ...this.deadHandlers];
+  }
+
+  #checkNew({ name }: Target): void {
+    if (this.find(name)) throw new TypeError(`the app already has a task named ${name}`);
   }
 }
 

@@ -40,7 +40,7 @@ export function scopeOf<T extends TaskCondition>(
 
 /** Without a name, only the code says which tasks are the app's. */
 async function allTasks(nodes: Nodes, registry: Registry): Promise<string[]> {
-  const defined = [...registry.tasks.keys()];
+  const defined = [...registry.tasks.keys(), ...registry.remotes.keys()];
   if (registry.name !== undefined) return [...defined, ...(await tasksInBroker(nodes, registry))];
   if (defined.length > 0) return defined;
   throw new RangeError("an app without a name searches only the tasks that it defines; import them, or pass `task`");
@@ -54,7 +54,7 @@ async function chosenTasks(nodes: Nodes, registry: Registry, given: unknown[]): 
     if (name === undefined) throw new TypeError(`task must be a task or its name, not ${kindOf(task)}`);
     const names = typeof task === "string" ? [name, registry.topicOf(name)] : [name];
 
-    let topic = names.find((it) => registry.tasks.has(it));
+    let topic = names.find((it) => registry.find(it));
     if (topic === undefined) {
       const known = (others ??= await tasksInBroker(nodes, registry));
       topic = names.find((it) => known.includes(it));

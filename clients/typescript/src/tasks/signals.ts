@@ -8,7 +8,7 @@ import { InvalidRequestError, JobConflictError, StaleLeaseError } from "../error
 import type { Nodes } from "../nodes.js";
 import { send } from "../request.js";
 import type { Job } from "../views.js";
-import { copyForReader, findExcess } from "./json.js";
+import { copyForReader, dropUnsetMarks, findExcess } from "./json.js";
 import { GROUP } from "./options.js";
 import { isPacked, type Codec, type Owner } from "./store/codec.js";
 
@@ -43,9 +43,29 @@ export async function sendSignal(
   const excess = findExcess(value, `the signal "${name}"`, codec.valueMax);
   if (excess) throw new InvalidRequestError(excess);
 
+  const signal = { id, name, value };
+  try {
+    return await post(nodes, codec, signal, codec.isLarge(value));
+  } catch (error) {
+    if (!(error instanceof InvalidRequestError && error.problem.includes("inline_bytes"))) throw error;
+    // The job's workers have a lower `inlineBytes` than this app.
+    if (codec.hasStore) return post(nodes, codec, signal, true);
+
+    const { problem, code, status } = error;
+    const remedy = "Give this App the `name` and the `store` of the job's workers.";
+    throw new InvalidRequestError(problem, { code, status, remedy });
+  }
+}
+
+async function post(
+  nodes: Nodes,
+  codec: Codec,
+  { id, name, value }: { id: string; name: string; value: unknown },
+  isStored: boolean,
+): Promise<SignalResult> {
   const query = { group: GROUP };
-  const recipient: Recipient = codec.isLarge(value) ? await readRecipient(nodes, codec, id) : { isOpen: true };
-  const { json, upload } = codec.pack(value, recipient);
+  const recipient: Recipient = isStored ? await readRecipient(nodes, codec, id) : { isOpen: true };
+  const { json, upload } = codec.pack(value, recipient, isStored ? 0 : undefined);
   // The key of an ended job may have been erased. The reference alone lets the broker recognize a repeat.
   if (upload && recipient.isOpen) await codec.put([upload]);
 
@@ -63,6 +83,7 @@ export async function sendSignal(
 
   // Equal values have different references if their JSON differs, as in the order of its names.
   const first = isPacked(winner) ? await codec.unpack(winner) : winner;
+  dropUnsetMarks(first);
   return { accepted: isDeepStrictEqual(first, value), value: first };
 }
 

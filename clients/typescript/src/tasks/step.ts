@@ -4,7 +4,7 @@ import type { Next, ProvidedBy } from "../runner/middleware.js";
 import type { StandardSchema } from "./input.js";
 import type { JobFailedError, JobHandle, ResultTimeoutError, ResultUnavailableError } from "./job.js";
 import type { Done } from "./steps/loop.js";
-import type { EnqueueOptions, RunningJob, Stored, Task } from "./task.js";
+import type { EnqueueOptions, RemoteTask, RunningJob, Stored } from "./task.js";
 
 /**
  * A retried or resumed job runs its function from the top, and skips each step whose name has a saved value.
@@ -31,15 +31,15 @@ export interface Step {
   /** As `sleep`, until a time. One in the past means now. */
   sleepUntil(name: string, time: Date): Promise<void>;
   /** Enqueues one child job. */
-  start<Input, Result, Decoded, Provided>(
+  start<Input, Result, Decoded>(
     name: string,
-    task: Task<Input, Result, Decoded, Provided>,
+    task: RemoteTask<Input, Result, Decoded>,
     ...rest: StartArguments<NoInfer<Input>>
   ): Promise<JobHandle<Stored<Result>>>;
   /** Enqueues a child job for each of up to 1,000 inputs, all or none. Every run must pass the same inputs. */
-  map<Input, Result, Decoded, Provided>(
+  map<Input, Result, Decoded>(
     name: string,
-    task: Task<Input, Result, Decoded, Provided>,
+    task: RemoteTask<Input, Result, Decoded>,
     inputs: readonly NoInfer<Input>[],
     options?: ChildOptions,
   ): Promise<JobHandle<Stored<Result>>[]>;

@@ -9,9 +9,12 @@ import { provide, withoutProvided } from "../runner/middleware.js";
 import { encodeInput, type StandardSchema } from "./input.js";
 import type { JobHandle } from "./job.js";
 import { listTaskJobs, listWaitingInputs, type ListedJob } from "./listing.js";
-import { hasExclusiveKeys, type TaskOptions } from "./options.js";
+import type { TaskOptions } from "./options.js";
 import { children, Producer, type Child } from "./producer.js";
 import type { Registry } from "./registry.js";
+import { directCallError } from "./remote.js";
+import { deleteSchedule, getSchedule, listSchedules, setSchedule } from "./schedules.js";
+import type { TaskSchedule, TaskScheduleOptions } from "./schedules.js";
 import type { Step } from "./step.js";
 import { Steps } from "./steps/attempt.js";
 import { DirectCall } from "./steps/inline.js";
@@ -70,10 +73,8 @@ export interface OutboxEnqueueOptions extends Omit<EnqueueOptions, "ttlMs" | "id
 /** A follow-up is stored at most once, so it needs no idempotency key. */
 export type FollowUpOptions = Omit<EnqueueOptions, "idempotencyKey" | "immediate">;
 
-/** `Decoded` is the input as the function gets it, after any schema. `Provided` has the values of middleware. */
-export interface Task<Input, Result, Decoded = unknown, Provided = object> {
-  /** Validates the input and runs the function, without a broker. No middleware runs, so the caller passes its values. */
-  (input: Input, ...provided: keyof Provided extends never ? [] : [provided: Provided]): Promise<Result>;
+/** All that a program can do with a task without its function. `Decoded` is the input after any schema. */
+export interface RemoteTask<Input, Result, Decoded = unknown> {
   /** Also the name of its topic. It begins with the name of the app, if that has one. */
   readonly name: string;
   /**
@@ -96,8 +97,6 @@ export interface Task<Input, Result, Decoded = unknown, Provided = object> {
    * One job can have up to 1,000 follow-ups, all of one task.
    */
   followUp(input: Input, options?: FollowUpOptions): Promise<void>;
-  /** Runs a function at least once for each job of this task that dies, however it does. See `App.onDead`. */
-  onDead(handler: DeadHandler<Decoded, Stored<Result>>): void;
   /** The task's jobs in one state, `pending` by default, with their input. It reads a page at a time. */
   listJobs(state?: JobFilter): AsyncGenerator<ListedJob<Decoded, Stored<Result>>, void>;
   /**
@@ -105,46 +104,95 @@ export interface Task<Input, Result, Decoded = unknown, Provided = object> {
    * in the order of their JSON.
    */
   enqueued(): Promise<Decoded[]>;
+  /**
+   * Creates or replaces the schedule of this name, which enqueues a job at each occurrence. A repeat changes nothing.
+   * The name is any text of up to 255 bytes without control characters, such as the id of a user.
+   *
+   * @throws {ConflictError} With the code `QUOTA_EXCEEDED`, the task or its app has too many schedules.
+   */
+  schedule(name: string, input: Input, options: TaskScheduleOptions): Promise<TaskSchedule<Decoded>>;
+  /** The schedules that `schedule` has set, without that of the task's own `cron`. It reads a page at a time. */
+  schedules(): AsyncGenerator<TaskSchedule<Decoded>, void>;
+  getSchedule(name: string): Promise<TaskSchedule<Decoded> | undefined>;
+  /** Deletes a schedule, if it exists. The jobs that it has enqueued stay. */
+  unschedule(name: string): Promise<void>;
+}
+
+/** `Decoded` is the input as the function gets it, after any schema. `Provided` has the values of middleware. */
+export interface Task<Input, Result, Decoded = unknown, Provided = object> extends RemoteTask<Input, Result, Decoded> {
+  /** Validates the input and runs the function, without a broker. No middleware runs, so the caller passes its values. */
+  (input: Input, ...provided: keyof Provided extends never ? [] : [provided: Provided]): Promise<Result>;
+  /** Runs a function at least once for each job of this task that dies, however it does. See `App.onDead`. */
+  onDead(handler: DeadHandler<Decoded, Stored<Result>>): void;
 }
 
 /** A function that returns nothing, or a `Publish`, has the result `null`. */
 // eslint-disable-next-line @typescript-eslint/no-invalid-void-type -- It is the type of such a function's result.
 export type Stored<Result> = Result extends void | Publish ? null : Result;
 
-export interface Definition {
+/** A task or a remote task, as its producers see it. */
+export interface Target {
   name: string;
   schema: StandardSchema | undefined;
-  options: TaskOptions;
+  /** The schema of a remote task's results. */
+  result?: StandardSchema;
+  /** Absent for a remote task. */
+  options?: TaskOptions;
   /** That of its app. */
   codec: Codec;
+}
+
+export interface Definition extends Target {
+  options: TaskOptions;
   handler: (input: unknown, job: RunningJob) => unknown;
   deadHandlers: DeadHandler[];
 }
 
-export function createTask(
-  definition: Definition,
-  app: { readonly client: Client },
-  registry: Registry,
-): Task<unknown, unknown> {
-  const { name, options, codec } = definition;
-  const producer = new Producer(definition);
-  const child: Child = {
-    name,
-    producer,
-    codec,
-    hasExclusiveKeys: hasExclusiveKeys(options),
-    get client() {
-      return app.client;
-    },
-    call: (input, provided, tags = []) =>
-      callDirectly(definition, registry, new DirectCall(app.client, codec, provided, tags), input),
-  };
+/** A test can replace the client of an app, so each call reads it again. */
+interface HasClient {
+  readonly client: Client;
+}
+
+export function createTask(definition: Definition, app: HasClient, registry: Registry): Task<unknown, unknown> {
+  function callWith(input: unknown, provided: unknown, tags: readonly string[] = []): Promise<unknown> {
+    return callDirectly(definition, registry, new DirectCall(app.client, definition.codec, provided, tags), input);
+  }
 
   async function call(input: unknown): Promise<unknown> {
     const provided: unknown = arguments[1];
     if (registry.middleware.length === 0) checkNoOptions(provided);
-    return child.call(input, provided);
+    return callWith(input, provided);
   }
+
+  function onDead(...args: unknown[]): void {
+    definition.deadHandlers.push(registry.accept("onDead", args, definition) as DeadHandler);
+  }
+
+  return Object.assign(addMethods(call, definition, app, callWith), { onDead });
+}
+
+/** Its type has neither the call nor `onDead`. They explain themselves to JavaScript. */
+export function createRemote(task: Target, app: HasClient): RemoteTask<unknown, unknown> {
+  function call(): never {
+    throw directCallError(task.name);
+  }
+
+  function onDead(): never {
+    throw new TypeError(`${task.name} is a remote task, so only the code of its workers can have onDead`);
+  }
+
+  return Object.assign(addMethods(call, task, app), { onDead });
+}
+
+/** Makes a function the task's object. */
+function addMethods<Call extends object>(
+  call: Call,
+  task: Target,
+  app: HasClient,
+  callWith?: Child["call"],
+): Call & RemoteTask<unknown, unknown> {
+  const { name, codec } = task;
+  const producer = new Producer(task);
 
   async function enqueue(input: unknown, options: EnqueueOptions | OutboxEnqueueOptions = {}): Promise<unknown> {
     checkNoOptions(arguments[2]);
@@ -164,23 +212,52 @@ export function createTask(
     await producer.followUp(app.client, input, options);
   }
 
-  function onDead(...args: unknown[]): void {
-    definition.deadHandlers.push(registry.accept("onDead", args, definition) as DeadHandler);
-  }
-
   function listJobs(state: JobFilter = "pending"): AsyncGenerator<ListedJob, void> {
     checkNoOptions(arguments[1]);
-    return listTaskJobs(app.client, definition, state);
+    return listTaskJobs(app.client, task, state);
   }
 
   async function enqueued(): Promise<unknown[]> {
     checkNoOptions(arguments[0]);
-    return listWaitingInputs(app.client, definition);
+    return listWaitingInputs(app.client, task);
   }
 
   Object.defineProperty(call, "name", { value: name });
-  children.set(call, child);
-  return Object.assign(call, { enqueue, enqueueMany, followUp, onDead, listJobs, enqueued }) as Task<unknown, unknown>;
+  children.set(call, {
+    name,
+    producer,
+    codec,
+    call: callWith,
+    get client() {
+      return app.client;
+    },
+  });
+  const methods = { enqueue, enqueueMany, followUp, listJobs, enqueued, ...scheduleMethods(producer, app) };
+  return Object.assign(call, methods) as Call & RemoteTask<unknown, unknown>;
+}
+
+function scheduleMethods(
+  producer: Producer,
+  app: HasClient,
+): Pick<RemoteTask<unknown, unknown>, "schedule" | "schedules" | "getSchedule" | "unschedule"> {
+  return {
+    async schedule(name, input, options) {
+      checkNoOptions(arguments[3]);
+      return setSchedule(app.client, producer, name, input, options);
+    },
+    schedules() {
+      checkNoOptions(arguments[0]);
+      return listSchedules(app.client, producer.task);
+    },
+    async getSchedule(name) {
+      checkNoOptions(arguments[1]);
+      return getSchedule(app.client, producer.task, name);
+    },
+    async unschedule(name) {
+      checkNoOptions(arguments[1]);
+      await deleteSchedule(app.client, producer.task, name);
+    },
+  };
 }
 
 async function callDirectly(task: Definition, registry: Registry, host: DirectCall, input: unknown): Promise<unknown> {

@@ -345,7 +345,7 @@ export class Steps implements Step {
         return { form, value: remember(ids), isSaved: true };
       });
     });
-    return ids.map((id) => this.#host.handleOf(id, child.codec) as JobHandle<T>);
+    return ids.map((id) => this.#host.handleOf(id, child.producer.task) as JobHandle<T>);
   }
 }
 

@@ -1,10 +1,9 @@
 /** What the steps of an attempt need of a leased job, or of a direct call. */
 
 import type { Job } from "../../views.js";
-import type { JobHandle } from "../job.js";
+import type { JobHandle, ResultReader } from "../job.js";
 import type { Child } from "../producer.js";
 import type { ChildOptions } from "../step.js";
-import type { Codec } from "../store/codec.js";
 import type { RunningJob } from "../task.js";
 import type { Storage } from "./saved/index.js";
 
@@ -48,8 +47,8 @@ export interface Host extends Storage {
   close(): void;
   /** Stores children together with the value of their step, and returns their ids. Nothing means that it must be repeated later. */
   start(start: Start): Promise<string[] | undefined>;
-  /** @param codec That of the job's app, if it may be another. */
-  handleOf(id: string, codec?: Codec): JobHandle;
+  /** @param task That of the job, if it may have a result schema or another app. */
+  handleOf(id: string, task?: ResultReader): JobHandle;
   readSignal(name: string): Promise<Signal | undefined>;
   /** Whether every job in the saved value `waiting_for` has ended. It reads none of their results. */
   haveAllEnded(): Promise<boolean>;

@@ -12,6 +12,7 @@ import { storable } from "../../runner/settlement.js";
 import { inheritTags } from "../../tags.js";
 import type { Job } from "../../views.js";
 import { errorOf, JobHandle } from "../job.js";
+import { directCallError } from "../remote.js";
 import { blankJob, readStatuses } from "../statuses.js";
 import { wrap, type Codec } from "../store/codec.js";
 import type { RunningJob } from "../task.js";
@@ -73,15 +74,18 @@ export class DirectCall implements Host {
   }
 
   async start({ child, inputs, options }: Start): Promise<string[]> {
+    const { producer, call } = child;
+    if (!call) throw directCallError(child.name);
+
     // An invalid input fails the parent, as it does in a job.
-    await child.producer.encodeMany(inputs, options);
+    const payloads = await producer.encodeInputs(inputs);
+    const encoder = await producer.encoderFor(this.#client, options);
+    for (const payload of payloads) encoder.encode(payload, options);
     const tags = inheritTags(child.name, this.tags, options.tags, Refusal);
 
     const ids = [];
     for (const input of inputs) {
-      const end = await child
-        .call(input, this.provided, tags)
-        .then((result) => successOf(result, child.codec), deathOf);
+      const end = await call(input, this.provided, tags).then((result) => successOf(result, child.codec), deathOf);
       const id = `inline-${this.#children.size + 1}`;
       this.#children.set(id, new InlineJob(this.#client, { ...blankJob(id), topic: child.name, attempts: 1, ...end }));
       ids.push(id);

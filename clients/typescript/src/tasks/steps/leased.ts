@@ -10,8 +10,8 @@ import { currentAttempt, type Attempt } from "../../runner/attempt.js";
 import { StepRequests } from "../../runner/step-requests.js";
 import { inheritTags } from "../../tags.js";
 import type { Job } from "../../views.js";
-import { JobHandle, type Progress } from "../job.js";
-import type { Encoded } from "../producer.js";
+import type { Encoded } from "../encoder.js";
+import { JobHandle, type Progress, type ResultReader } from "../job.js";
 import { pathOfSignals } from "../signals.js";
 import { progressRequest, readStatuses } from "../statuses.js";
 import type { Codec, Owner } from "../store/codec.js";
@@ -146,8 +146,8 @@ export class LeasedJob implements Host {
     }
   }
 
-  handleOf(id: string, codec = this.codec): JobHandle {
-    return new JobHandle(this.#client, id, codec);
+  handleOf(id: string, task: ResultReader = { codec: this.codec }): JobHandle {
+    return new JobHandle(this.#client, id, task);
   }
 
   async readSignal(name: string): Promise<Signal | undefined> {
@@ -180,14 +180,18 @@ export class LeasedJob implements Host {
     const { fields, message, task, urls } = this.#attempt;
     const { producer, client } = child;
     producer.checkNodes(client, urls);
-    const missingKey = producer.missingKey(options);
+    const tags = inheritTags(child.name, message.tags, options.tags, Refusal);
+    const payloads = await producer.encodeInputs(inputs);
+
+    const encoder = await producer.encoderFor(client, options, (read) => this.persist(`look up ${child.name}`, read));
+    const missingKey = encoder.missingKey(options);
     if (missingKey) throw new Refusal(missingKey);
-    const tagged = { ...options, tags: inheritTags(child.name, message.tags, options.tags, Refusal) };
-    const encoded = await producer.encodeMany(inputs, tagged, child.hasExclusiveKeys ? undefined : message.key);
+    const key = options.key ?? (encoder.hasExclusiveKeys ? undefined : message.key);
+    const encoded = payloads.map((payload) => encoder.encode(payload, { ...options, tags, key }));
 
     const ancestors = message.headers[ANCESTORS]?.split(",") ?? [];
     if (task.hasExclusiveKeys && message.key) ancestors.push(ancestorOf(fields.topic, message.key));
-    if (child.hasExclusiveKeys && encoded.some(({ key }) => key && ancestors.includes(ancestorOf(child.name, key)))) {
+    if (encoder.hasExclusiveKeys && encoded.some(({ key }) => key && ancestors.includes(ancestorOf(child.name, key)))) {
       const problem = `the step "${name}" starts a job with the key of its ancestor, which would wait for it`;
       throw new Refusal(`${child.name}: ${problem}; give the child another key`);
     }

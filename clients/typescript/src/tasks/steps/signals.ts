@@ -1,6 +1,7 @@
 /** The step that waits for a signal. */
 
 import { formatIssues, type StandardSchema } from "../input.js";
+import { dropUnsetMarks } from "../json.js";
 import { checkSignalName, SignalTimeoutError } from "../signals.js";
 import type { Host } from "./host.js";
 import { Refusal } from "./refusal.js";
@@ -91,9 +92,10 @@ async function checkUser(saved: SavedValues, step: string, signal: string): Prom
 
 /** The first value of a name stays, so every retry would fail too. */
 async function convert({ signal, schema }: SignalWait, value: unknown): Promise<unknown> {
-  if (!schema) return value;
-  // A schema may change its input, which is still to be saved.
-  const result = await schema["~standard"].validate(JSON.parse(JSON.stringify(value)));
+  // The value is still to be saved, so it must not change.
+  const copy = dropUnsetMarks(structuredClone(value));
+  if (!schema) return copy;
+  const result = await schema["~standard"].validate(copy);
   if (!result.issues) return result.value;
   throw new Refusal(`the signal "${signal}" is invalid: ${formatIssues(result.issues, "value")}`);
 }

@@ -1,8 +1,10 @@
 /** Finds out when the jobs of a wait have ended, and tells the broker which ones must wake their parent. */
 
+import { isError } from "../../checks.js";
 import { idOf } from "../../client/jobs.js";
 import type { Job } from "../../views.js";
-import { CODEC, type JobHandle } from "../job.js";
+import { READER, validateResult, type JobHandle } from "../job.js";
+import { dropUnsetMarks } from "../json.js";
 import { BATCH_MAX } from "../producer.js";
 import { isOver } from "../statuses.js";
 import { inParallel, isPacked } from "../store/codec.js";
@@ -74,13 +76,19 @@ export async function readResults(
 ): Promise<{ results: unknown[]; texts: string[] }> {
   // The function may change the results that it gets, so their JSON is taken now.
   const texts = outcomes.map((outcome) => JSON.stringify(outcome));
-  const results = texts.map((text) => restore(JSON.parse(text) as Outcome));
+  const results = texts.map((text) => restore(dropUnsetMarks(JSON.parse(text) as Outcome)));
 
-  const packed = results.flatMap((result, index) => (isPacked(result) ? { result, index } : []));
-  await inParallel(packed, async ({ result, index }) => {
-    const job = jobs[index] as JobHandle;
+  const unread = jobs.flatMap((job, index) => {
+    const result = results[index];
+    return isPacked(result) || (job[READER].result && !isError(result)) ? { job, result, index } : [];
+  });
+  await inParallel(unread, async ({ job, result, index }) => {
+    const reader = job[READER];
     try {
-      results[index] = await host.persist("read a stored result", () => job[CODEC].unpack(result));
+      const json = isPacked(result)
+        ? await host.persist("read a stored result", () => reader.codec.unpack(result).then(dropUnsetMarks))
+        : result;
+      results[index] = await validateResult(reader, json);
     } catch (error) {
       if (!statuses || !(error instanceof Refusal)) throw error;
       const outcome = outcomeOf(job.id, { ...(statuses[index] as Job), result_error: error.message });

@@ -53,7 +53,8 @@ export class Codec {
   readonly hidesErrors: boolean;
   readonly #app: string;
   readonly #store: Store | undefined;
-  readonly #inlineBytes: number;
+  /** The option, if the app has set it. */
+  readonly #inlineBytes: number | undefined;
   readonly #tasks: ReadonlyMap<string, unknown> | undefined;
 
   /** @param tasks Those of the app, by their topics. */
@@ -63,12 +64,17 @@ export class Codec {
     this.hidesErrors = inlineBytes === 0;
     this.#app = app;
     this.#store = store;
-    this.#inlineBytes = inlineBytes ?? INLINE_BYTES;
+    this.#inlineBytes = inlineBytes;
     this.#tasks = tasks;
   }
 
   get hasStore(): boolean {
     return this.#store !== undefined;
+  }
+
+  /** The most bytes of JSON that stay in the broker, if there is a store. */
+  get inlineBytes(): number {
+    return this.#inlineBytes ?? INLINE_BYTES;
   }
 
   /** For a direct call, which has the same limits, and leaves nothing behind. */
@@ -91,12 +97,17 @@ export class Codec {
 
   /** Whether a JSON value goes to the store. */
   isLarge(value: unknown): boolean {
-    return this.#bytesToStore(value) !== undefined;
+    return this.hasStore && bytesAbove(value, this.inlineBytes) !== undefined;
   }
 
-  /** Returns what the broker gets for a JSON value. */
-  pack(value: unknown, owner: Owner): { json: unknown; upload?: Upload } {
-    const bytes = this.#bytesToStore(value);
+  /**
+   * Returns what the broker gets for a JSON value.
+   *
+   * @param topicBytes The `inline_bytes` of the topic. It replaces the default, but not a lower option of the app.
+   */
+  pack(value: unknown, owner: Owner, topicBytes?: number): { json: unknown; upload?: Upload } {
+    const limit = topicBytes === undefined ? this.inlineBytes : Math.min(topicBytes, this.#inlineBytes ?? Infinity);
+    const bytes = this.#store && bytesAbove(value, limit);
     if (!bytes) return { json: wrap(value) };
     if (bytes.length > STORED_MAX) {
       throw new InvalidRequestError(`the value has ${bytes.length} bytes of JSON, and the limit is ${STORED_MAX}`);
@@ -152,12 +163,6 @@ export class Codec {
     await this.#use((store) => store.erase(this.#prefixOf({ key })));
   }
 
-  #bytesToStore(value: unknown): Buffer | undefined {
-    if (!this.#store || value === null) return undefined;
-    const bytes = Buffer.from(stringify(value));
-    return bytes.length > this.#inlineBytes ? bytes : undefined;
-  }
-
   #prefixOf({ key }: Owner): string {
     return `${this.#app}/${key ? sha256(key) : NONE}/`;
   }
@@ -172,6 +177,13 @@ export class Codec {
       throw new UnavailableError(problem, { cause, remedy: "Check the store, and try again." });
     }
   }
+}
+
+/** The JSON of a value, if it exceeds a limit. `null` exceeds none, since it holds no data. */
+export function bytesAbove(value: unknown, limit: number): Buffer | undefined {
+  if (value === null) return undefined;
+  const bytes = Buffer.from(stringify(value));
+  return bytes.length > limit ? bytes : undefined;
 }
 
 export function isPacked(json: unknown): json is Packed {

@@ -62,7 +62,7 @@ export function deadLetterWork(client: Client, registry: Registry, task: Definit
     const persistence = { attempt, nodes: nodesOf(client), log, signal: attempt.signal };
     const input = await persist(persistence, "read its input", () => decodeInput(task, message.value, message));
     const details = { task: task.name, tags: message.tags, ...input, attempts, reason, error };
-    const job = Object.assign(new JobHandle(client, id, task.codec), details);
+    const job = Object.assign(new JobHandle(client, id, task), details);
     await callAll(registry.deadHandlersOf(task), job, attempt);
   }
   return { ...deadLetterInfo(task), codec: task.codec, middleware: [], functions: registry.deadHandlersOf(task), call };

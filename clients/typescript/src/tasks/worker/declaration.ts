@@ -8,8 +8,9 @@ import type { Declaration } from "../../dispatcher/declarer.js";
 import { truncate } from "../../runner/handler.js";
 import { encodeInput } from "../input.js";
 import { deriveKey } from "../key.js";
-import { headersOf, isUnique, settingsOf } from "../options.js";
+import { headersOf, isUnique, settingsOf, termsOf } from "../options.js";
 import type { Registry } from "../registry.js";
+import { DECLARED_SCHEDULE } from "../schedules.js";
 import { wrap } from "../store/codec.js";
 import type { Definition } from "../task.js";
 import { asMessage } from "../topic.js";
@@ -32,8 +33,9 @@ export async function declarationOf(
   const tasks = served.map(async (task) => ({
     topic: task.name,
     source,
-    settings: { ...settingsOf(task.options), max_priority: undefined },
+    settings: { ...settingsOf(task), max_priority: undefined },
     max_priority: task.options.maxPriority,
+    terms: termsOf(task.options),
     schedule: skipSchedules ? undefined : await scheduleOf(task),
     on_dead: registry.deadHandlersOf(task).length > 0 || undefined,
   }));
@@ -58,7 +60,7 @@ async function scheduleOf({ name, schema, options }: Definition): Promise<object
   const key = isUnique(options) ? deriveKey(name, payload) : sharedKey;
   const headers = key ? headersOf(name, options) : {};
   // The input is part of the code, and must outlast any expiry or erasure in a store.
-  return scheduleRequest(name, "task", asMessage(wrap(payload)), { cron, timeZone, key, headers }).body;
+  return scheduleRequest(name, DECLARED_SCHEDULE, asMessage(wrap(payload)), { cron, timeZone, key, headers }).body;
 }
 
 interface Location {
