@@ -4,7 +4,7 @@ import globals from "globals";
 import typescript from "typescript-eslint";
 
 /** `npm run lint:example` runs in the root of the repository. */
-const EXAMPLE = "examples/web-app-ts/*.ts";
+const EXAMPLE = "examples/*/*.ts";
 
 export default defineConfig(
   { ignores: ["dist", "build"] },
