@@ -28,7 +28,7 @@ class Orders(TypedDict):
 class Settings(TypedDict):
     """All that the supervisor learns of the app."""
 
-    tasks: list[tuple[str, float | None, bool, bool, str | None]]
+    tasks: list[tuple[str, float | None, bool, bool, str | None, bool, bool]]
     declaration: dict[str, Any]
     urls: list[str]
     headers: dict[str, str]
