@@ -81,6 +81,19 @@ def test_lifting_a_limit_per_key(page, node, setting, value, reason, name, shown
     assert len(consume(node, "orders", wait="20s")) == 1
 
 
+def test_resuming_a_paused_key(page, node):
+    create(node, "orders", fair=True)
+    publish(node, "orders", jobs("acme", 2))
+    (handle,) = consume(node, "orders", 1)
+    pause = {"topic": "orders", "receipt_handle": handle, "action": "postpone", "delay_ms": 3_600_000}
+    node.http("POST", "/v1/work", {"settle": [pause | {"pause_key": True}]}, headers={"X-Narad-Client": "tests"})
+    assert not consume(node, "orders", wait="0s")
+
+    open_job(page, node, 1, "key_paused")
+    press(page, "Resume all keys")
+    assert len(consume(node, "orders", wait="20s")) == 1
+
+
 def test_keep_latest_asks_first(page, node):
     create(node, "orders")
     publish(node, "orders", jobs("acme", 5))

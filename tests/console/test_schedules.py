@@ -1,5 +1,7 @@
 """Listing, creating, changing, pausing, running and deleting schedules."""
 
+from urllib.parse import quote
+
 import pytest
 from playwright.sync_api import expect
 
@@ -120,3 +122,57 @@ def test_paging_and_a_taken_name(page, node):
     page.get_by_label("Cron expression").fill("@daily")
     page.keyboard.press("Enter")
     expect(page.get_by_role("dialog")).to_contain_text("A schedule of this name exists")
+
+
+def test_search_by_the_start_of_a_name_keeps_its_pages(page, node):
+    create(node, "orders")
+    for name in ["ann", *(f"bob+{number:02}" for number in range(21)), "cy bob+"]:
+        node.http("PUT", path_of(name), {"cron": "@yearly", "message": {"payload": 1}})
+    lists = []
+    page.on("request", lambda it: "/v1/topics/orders/schedules" in it.url and lists.append(it.url))
+    page.goto(f"{node.console}#/topics/orders/schedules")
+    titles = page.get_by_role("heading", level=2)
+
+    page.get_by_label("Search by prefix").fill("bob+")
+    expect(titles).to_have_text([f"bob+{number:02}" for number in range(20)])
+    page.get_by_role("link", name="Next").click()
+    expect(titles).to_have_text(["bob+20"])
+
+    page.get_by_label("Search by prefix").fill("a")
+    expect(titles).to_have_text(["ann"])
+    page.get_by_label("Search by prefix").fill("nn")
+    expect(page.get_by_text("No name starts with nn")).to_be_visible()
+    assert all("limit=20" in url for url in lists), "a topic can have 100,000 schedules"
+
+
+def test_any_text_is_a_name(page, node):
+    name, shown = "<b>a/../b?c#d%2F é|+\u202e", r"<b>a/../b?c#d%2F é|+\u202e"
+    create(node, "orders")
+    page.goto(f"{node.console}#/topics/orders/schedules")
+    press(page, "Create a schedule")
+    page.get_by_label("Name").fill(name)
+    page.get_by_label("Cron expression").fill("@yearly")
+    page.keyboard.press("Enter")
+    expect(page.get_by_role("heading", level=2)).to_have_text([shown])
+
+    page.goto(f"{node.console}#/schedules")
+    expect(page.get_by_role("heading", level=2)).to_have_text([f"orders / {shown}"])
+    press(page, "Change…")
+    page.get_by_label("Cron expression").fill("@monthly")
+    page.keyboard.press("Enter")
+    expect(fact(page, "Repeats")).to_contain_text("@monthly")
+    press(page, "Pause")
+    expect(fact(page, "State")).to_have_text("paused")
+    assert node.http("GET", path_of(name)).json()["paused"]
+
+    press(page, "Run now…", "Run now")
+    expect(page.get_by_role("dialog")).to_contain_text("Stored as message 0:1")
+    page.keyboard.press("Escape")
+    press(page, "Delete…")
+    expect(page.get_by_role("dialog")).to_contain_text(f"Delete schedule {shown}")
+    press(page, "Delete")
+    expect(page.get_by_text("No schedules")).to_be_visible()
+
+
+def path_of(name):
+    return f"/v1/topics/orders/schedules/{quote(name, safe='')}"

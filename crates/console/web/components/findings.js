@@ -6,7 +6,7 @@ import { h } from "../lib/dom.js";
 import { capitalized, count, duration, plural, readable, words } from "../lib/format.js";
 import { Reader, REST_FACTOR } from "../lib/live.js";
 import { identity } from "../lib/session.js";
-import { jobUrl, messageUrl, runbookUrl, taskJobsUrl, taskUrl, topicUrl } from "../lib/urls.js";
+import { declaredScheduleUrl, jobUrl, messageUrl, runbookUrl, taskJobsUrl, taskUrl, topicUrl } from "../lib/urls.js";
 import { nameLabel } from "./names.js";
 import { RUNBOOKS } from "./problems.js";
 import { badge, card, muted, userText } from "./widgets.js";
@@ -176,7 +176,7 @@ function taskRemedies({ kind, job_id, child_id }, task) {
     case "dead_letters":
       return [["Open the dead jobs", taskJobsUrl(task, "dead")]];
     case "orphan_schedule":
-      return [["Open the schedule", topicUrl(task, "schedules")]];
+      return [["Open the schedule", declaredScheduleUrl(task)]];
     case "no_consumer":
     case "paused":
       return [["Open the task", taskUrl(task)]];

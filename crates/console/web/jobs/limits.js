@@ -28,6 +28,10 @@ export const resumeButton = (topic, group, isTask) =>
     ...needsOwner(topic),
   });
 
+/** The broker cannot end the pause of only one key. @type {(topic: string, group: string) => HTMLElement} */
+export const resumeKeysButton = (topic, group) =>
+  actionButton("Resume all keys", () => post(topic, group, "resume"), needsOwner(topic));
+
 /** @type {(topic: string, group: string, keys?: string[]) => HTMLElement} */
 export const limitsButton = (topic, group, keys = LIMITS) =>
   button("Change limits…", limitsDialog.bind(null, topic, group, keys), needsOwner(topic));

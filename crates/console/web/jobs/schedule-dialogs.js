@@ -1,11 +1,11 @@
 // The buttons and dialogs that create, change, pause, run and delete a schedule.
 
-import { actionButton, changeDialog, durationField, NAME_HINT, nameIn, nameInput, select } from "../components/form.js";
+import { actionButton, changeDialog, durationField, nameIn, nameInput, select } from "../components/form.js";
 import { DECLARED } from "../components/settings-form.js";
 import { button, field } from "../components/widgets.js";
 import { request, send, topicPath, unlessMissing } from "../lib/api.js";
 import { h } from "../lib/dom.js";
-import { nameText } from "../lib/names.js";
+import { nameText, plainName } from "../lib/names.js";
 import { needs } from "../lib/session.js";
 import { messageFields, newIdempotencyKey, storedNotice } from "./publish.js";
 
@@ -13,6 +13,7 @@ import { messageFields, newIdempotencyKey, storedNotice } from "./publish.js";
 /** @import { ScheduleView } from "#api" */
 /** @import { Outgoing } from "../lib/api.js" */
 
+const NAME_HINT = "Any text of up to 255 bytes, such as a customer's address.";
 const RECREATED =
   "If the task's code has a cron option, the code owns this schedule. It cannot be deleted while a worker runs, and the next worker that starts creates it again, active. Pause it instead, or remove the option.";
 
@@ -45,7 +46,7 @@ function runDialog(topic, name) {
   );
   const idempotencyKey = newIdempotencyKey();
 
-  changeDialog(`Run schedule ${name} now`, effect, "Run now", async () => {
+  changeDialog(`Run schedule ${plainName(name)} now`, effect, "Run now", async () => {
     const { headers } = await send("POST", topicPath(topic, "schedules", name, "run"), { body: {}, idempotencyKey });
     return storedNotice(topic, {
       partition: Number(headers.get("Mortar-Partition")),
@@ -85,7 +86,7 @@ async function editDialog(topic, name) {
   // A second click may have opened it already.
   if (document.querySelector("dialog[open]")) return;
 
-  changeDialog(`Change schedule ${name}`, [declaredNote(name, DECLARED), fields], "Save", async () => {
+  changeDialog(`Change schedule ${plainName(name)}`, [declaredNote(name, DECLARED), fields], "Save", async () => {
     await request("PUT", path, { body: apply(await read()) });
     return undefined;
   });
@@ -147,7 +148,7 @@ function editor(topic, shown) {
 /** @type {(topic: string, name: string) => void} */
 function deleteDialog(topic, name) {
   const effect = h("p", {}, `It publishes no more messages to ${nameText(topic)}. Those that it has published stay.`);
-  changeDialog(`Delete schedule ${name}`, [effect, declaredNote(name, RECREATED)], "Delete", async () => {
+  changeDialog(`Delete schedule ${plainName(name)}`, [effect, declaredNote(name, RECREATED)], "Delete", async () => {
     await request("DELETE", topicPath(topic, "schedules", name));
     return undefined;
   });

@@ -22,7 +22,7 @@ import {
   runButton,
 } from "./actions.js";
 import { childrenCard, childrenLoader, hasUnfinished } from "./children.js";
-import { limitsButton, resumeButton } from "./limits.js";
+import { limitsButton, resumeButton, resumeKeysButton } from "./limits.js";
 import { jobOutput } from "./output.js";
 import { progressView } from "./progress.js";
 import { savedLoader, sleepEnd } from "./saved.js";
@@ -265,6 +265,8 @@ function remedy(job, wait) {
   switch (wait.reason) {
     case "paused":
       return resumeButton(topic, group, job.isTask);
+    case "key_paused":
+      return resumeKeysButton(topic, group);
     case "rate_limit":
     case "max_leases":
       return limitsButton(topic, group);

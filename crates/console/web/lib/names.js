@@ -30,6 +30,9 @@ export function nameText(stored) {
   return vhost ? `${isolated(name)} (vhost ${isolated(vhost)})` : isolated(name);
 }
 
+/** As `nameText`, for a name that is stored as it was written, such as a schedule's. @type {(name: string) => string} */
+export const plainName = (name) => isolated(oneLine(name));
+
 /** A group, `topic/group`, or a link, `parent->child`. @type {(path: string) => string} */
 export const pathText = (path) =>
   path.includes("/") ? path.replace(/^[^/]*/, nameText) : path.split("->").map(nameText).join(" → ");

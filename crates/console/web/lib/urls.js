@@ -34,6 +34,9 @@ export const isName = (text) => new RegExp(`^${NAME}$`).test(text);
 /** @type {(task: string) => string} */
 export const taskUrl = (task) => `#/tasks/${encodeURIComponent(task)}`;
 
+/** The schedule of a task's code, which may be one of 100,000. @type {(task: string) => string} */
+export const declaredScheduleUrl = (task) => topicUrl(task, "schedules") + queryString({ search: "task" });
+
 /** The jobs of a task, or of all. @type {(task?: string, state?: string, filter?: Query) => string} */
 export const taskJobsUrl = (task, state, filter) => `#/jobs${queryString({ task, state, ...filter })}`;
 

@@ -1,6 +1,7 @@
 // The lists of schedules: those of one topic, and all of them.
 
 import { topicLink } from "../components/names.js";
+import { searchBox, searchIn } from "../components/search.js";
 import { topicFrame } from "../components/topic-frame.js";
 import {
   badge,
@@ -11,16 +12,15 @@ import {
   figure,
   heading,
   muted,
-  pager,
   tokenPager,
   userText,
 } from "../components/widgets.js";
 import { newScheduleButton, scheduleButtons } from "../jobs/schedule-dialogs.js";
 import { topicPath } from "../lib/api.js";
 import { h } from "../lib/dom.js";
-import { dateTime, duration, readable } from "../lib/format.js";
+import { dateTime, duration, oneLine, readable } from "../lib/format.js";
 import { live } from "../lib/live.js";
-import { messageUrl, pageIn, withQuery } from "../lib/urls.js";
+import { messageUrl } from "../lib/urls.js";
 
 /** @import { Child } from "../lib/dom.js" */
 /** @import { ScheduleView } from "#api" */
@@ -29,29 +29,38 @@ import { messageUrl, pageIn, withQuery } from "../lib/urls.js";
 /** @typedef {{ schedules: ScheduleView[], next_page_token: string }} Page */
 
 const PAGE_SIZE = 20;
+const PURPOSE = "A schedule publishes a stored message by a cron expression, or at an interval.";
 
 /** @type {(route: Route) => Child} */
 export function topicSchedulesPage({ signal, topic, query }) {
-  const page = pageIn(query);
-  /** @type {(all: Page) => Child} */
-  const view = ({ schedules }) => [
-    schedules.length === 0 && none("A schedule publishes a stored message by a cron expression, or at an interval."),
-    schedules.slice((page - 1) * PAGE_SIZE, page * PAGE_SIZE).map((schedule) => scheduleCard(schedule.name, schedule)),
-    pager({ page, size: PAGE_SIZE, total: schedules.length }, (page) => withQuery({ page })),
-  ];
+  const list = live(
+    signal,
+    async (reader) => {
+      const prefix = searchIn(query);
+      const token = query.get("page_token") ?? undefined;
+      /** @type {Page} */
+      const page = await reader.get(topicPath(topic, "schedules"), { prefix, limit: PAGE_SIZE, page_token: token });
+      return { ...page, prefix, token };
+    },
+    ({ schedules, next_page_token: next, prefix, token }) => [
+      schedules.length === 0 && (prefix ? noMatch(prefix) : none(PURPOSE, token)),
+      schedules.map((schedule) => scheduleCard(nameOf(schedule), schedule)),
+      tokenPager(token, next, { search: prefix }),
+    ],
+  );
 
-  const list = live(signal, (reader) => reader.get(topicPath(topic, "schedules")), view, { isCostly: true });
-  return topicFrame(topic, "Schedules", h("div", { class: "row" }, newScheduleButton(topic)), list);
+  const actions = [searchBox(signal, "Search by prefix", query), newScheduleButton(topic)];
+  return topicFrame(topic, "Schedules", h("div", { class: "row" }, actions), list);
 }
 
 /** @type {(route: Route) => Child} */
 export function schedulesPage({ signal, query }) {
   const token = query.get("page_token") ?? undefined;
   /** @type {(schedule: ScheduleView) => Child} */
-  const title = ({ topic, name }) => [topicLink(topic, "schedules"), ` / ${name}`];
+  const title = (schedule) => [topicLink(schedule.topic, "schedules"), " / ", nameOf(schedule)];
   /** @type {(page: Page) => Child} */
   const view = ({ schedules, next_page_token: next }) => [
-    schedules.length === 0 && none("Create one on the Schedules tab of a topic."),
+    schedules.length === 0 && none("Create one on the Schedules tab of a topic.", token),
     schedules.map((schedule) => scheduleCard(title(schedule), schedule)),
     tokenPager(token, next),
   ];
@@ -60,8 +69,15 @@ export function schedulesPage({ signal, query }) {
   return [heading("Schedules"), list];
 }
 
-/** @type {(hint: string) => HTMLElement} */
-const none = (hint) => h("div", { class: "card" }, empty("No schedules", hint));
+/** A later page is empty if its schedules were deleted. @type {(hint: string, token?: string) => HTMLElement} */
+const none = (hint, token) => h("div", { class: "card" }, empty(token ? "No more schedules" : "No schedules", hint));
+
+/** @type {(prefix: string) => HTMLElement} */
+const noMatch = (prefix) =>
+  h("div", { class: "card" }, empty("No schedule matches", "No name starts with ", h("q", {}, userText(prefix)), "."));
+
+/** @type {(schedule: ScheduleView) => HTMLElement} */
+const nameOf = ({ name }) => userText(oneLine(name));
 
 /** @type {(title: Child, schedule: ScheduleView) => HTMLElement} */
 function scheduleCard(title, schedule) {

@@ -15,7 +15,7 @@ import { h, update } from "../lib/dom.js";
 import { clock, count, duration, plural } from "../lib/format.js";
 import { live } from "../lib/live.js";
 import { may } from "../lib/session.js";
-import { jobUrl, taskJobsUrl, taskUrl, topicUrl } from "../lib/urls.js";
+import { declaredScheduleUrl, jobUrl, taskJobsUrl, taskUrl, topicUrl } from "../lib/urls.js";
 import { failureShare, historyCharts, repeats, taskBadges, timeFigure } from "../tasks/figures.js";
 import { workerTable } from "../tasks/workers.js";
 
@@ -77,7 +77,7 @@ function about(task, resumesInMs) {
   const parts = [
     app != null && ["App ", h("bdi", {}, app)],
     schedule && [
-      h("a", { href: topicUrl(name, "schedules") }, "Schedule"),
+      h("a", { href: declaredScheduleUrl(name) }, "Schedule"),
       " ",
       repeats(schedule),
       !schedule.paused && [", next ", relativeTime(schedule.next_at_ms)],
