@@ -148,6 +148,17 @@ def test_asyncio(database, app, resize, kind):
     assert database.select("message_id::text, value") == [(first, b"2"), (second, b'{"width":3}')]
 
 
+def test_row_of_a_remote_has_the_terms_of_its_workers(database, app):
+    own = app.task(lambda width: None, name="crop", unique=True)
+    app.drain()
+    with closing(App()) as web, database.connect() as db:
+        for task in (own, web.remote(lambda width: None, name="crop")):
+            task.options(connection=db).enqueue(1)
+
+    first, second = database.select("key, value, headers")
+    assert first == second
+
+
 def test_pools_and_autocommit_are_rejected(database, resize):
     with ConnectionPool(kwargs=database.options, open=True) as pool:
         for wrong in (pool, database.engine(), "postgres://u:secret@db", None):

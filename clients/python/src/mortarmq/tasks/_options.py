@@ -35,6 +35,10 @@ def check_options(task: Definition, options: Mapping[str, Any]) -> None:
         if not options["unique_key"]:
             raise ValueError(f"{task.name}: an empty key supersedes no job; omit it to derive one from the arguments")
 
+    if "key" in options and not (task.terms.is_fair or task.terms.is_ordered or task.has_warned_of_key):
+        task.has_warned_of_key = True
+        log.warning("%s: jobs of one key run in parallel, because the task does not have ordered=True", task.name)
+
 
 def job_options(task: Definition, given: Mapping[str, Any], payload: Mapping[str, object]) -> dict[str, Any]:
     """Adds the key, the delay and the headers that the task implies."""
@@ -42,9 +46,6 @@ def job_options(task: Definition, given: Mapping[str, Any], payload: Mapping[str
     terms.check(task.name, options)
     if problem := terms.missing_key(task.name, options.get("key")):
         raise TypeError(problem)
-    if "key" in options and not (terms.is_fair or terms.is_ordered or task.has_warned_of_key):
-        task.has_warned_of_key = True
-        log.warning("%s: jobs of one key run in parallel, because the task does not have ordered=True", task.name)
 
     if task.project:
         options["headers"] = {**options.get("headers", {}), **task.project.headers(task.name)}
