@@ -4,6 +4,7 @@ import functools
 import math
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
+from decimal import Decimal
 from types import NoneType, UnionType
 from typing import Any, Literal, TypeAliasType, get_args, get_origin
 
@@ -51,6 +52,8 @@ def plain_converter(annotation: Any, aliases: tuple[tuple[object, Convert], ...]
         return functools.partial(_literal, arguments) if is_plain else None
 
     if origin is UnionType:
+        # `float` comes last, because it can change a large `int`.
+        arguments = tuple(sorted(arguments, key=lambda it: without_alias(it) is float))
         members = [convert for it in arguments if (convert := plain_converter(it, aliases))]
         return functools.partial(_union, annotation, members) if len(members) == len(arguments) else None
     if origin in (list, Sequence):
@@ -101,6 +104,9 @@ def _float(value: object) -> float:
         raise _mismatch("float", value)
     if not math.isfinite(value):
         raise ValueError(f"JSON cannot represent {value}")
+    # JavaScript writes a float below 1e21 as its shortest digits and then zeros, which as an `int` is another number.
+    if isinstance(value, int) and value != float(value) and value == Decimal(repr(float(value))):
+        return float(value)
     return value
 
 
