@@ -36,7 +36,11 @@ class TaskRoutine:
     group = GROUP
 
     def __init__(self, task: Definition, middleware: Sequence[Middleware]) -> None:
-        self.info = TaskInfo(task.name, task.timeout, task.is_async, task.announce_end is not None)
+        announces = task.announce_end is not None
+        is_fair = task.options.get("fair", True)
+        self.info = TaskInfo(
+            task.name, task.timeout, task.is_async, announces, is_fair=is_fair, is_unique=task.terms.is_unique
+        )
         self.holds_key = task.holds_key
         self.functions: Sequence[object] = [task.function]
         self._task = task
