@@ -8,8 +8,8 @@ import { JobConflictError } from "mortarmq";
 import { App, type JobHandle, type ListedJob } from "mortarmq/tasks";
 import { z } from "zod";
 
-// The name is that of the Python app. The short timeout bounds a web request during an outage.
-const app = new App({ name: "blog", timeoutMs: 6000 });
+// The name is that of the Python app.
+const app = new App({ name: "blog" });
 
 const Post = z.strictObject({
   subject: z
@@ -56,7 +56,7 @@ async function route(request: IncomingMessage, response: ServerResponse): Promis
 
 async function describe(job: ListedJob): Promise<object> {
   const state = job.view.state_name;
-  return { id: job.id, state, text: state === "done" ? await job.result({ timeoutMs: 6000 }) : null };
+  return { id: job.id, state, text: state === "done" ? await job.result({ timeoutMs: 30_000 }) : null };
 }
 
 /** Sends server-sent events until the job ends. A browser that reconnects continues after its last one. */

@@ -94,5 +94,10 @@ def test_post_is_streamed_approved_and_indexed(site):
     (child,) = client.find_jobs("blog.reindex", tags=["author:ann"])
     nightly = client.run_schedule("blog.reindex", "task")
     assert child["state_name"] == "pending"
-    site.run_gpu_worker()
-    assert [client.job(job)["result"] for job in (child["id"], nightly.id)] == ["indexed", "indexed"]
+
+    def has_run_both():
+        # A worker can exit while its limit holds the second job back. An autoscaler then starts another.
+        site.run_gpu_worker()
+        return [client.job(job).get("result") for job in (child["id"], nightly.id)] == ["indexed", "indexed"]
+
+    until(has_run_both, 120)

@@ -113,9 +113,10 @@ test("children and follow-ups go to the other worker, and outlast an outage of t
   await work(t, worker);
 
   const failing = new Set(["day", "last"]);
-  const refuse = (response) => failing.has(response.req.url.split(".").at(-1)) && response.destroy();
+  // A request fails at once with this response of a proxy, which a job takes for an outage.
+  const refuse = (response) => failing.has(response.req.url.split(".").at(-1)) && response.writeHead(404).end();
   const own = await proxied(t, (url, _text, _response, body) => url.includes("/start") && keys.push(body), { refuse });
-  const web = new App({ urls: own.url, token: "", name: worker.name, timeoutMs: 3000 });
+  const web = new App(own, { name: worker.name });
   const day = web.remote("day", { result: z.coerce.date() });
   const last = web.remote("last");
   const parent = web.task("parent", { maxAttempts: 1 }, async (_input, { step }) => {

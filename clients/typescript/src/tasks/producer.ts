@@ -18,7 +18,7 @@ import type { Topic } from "../views.js";
 import { Encoder, publishOptions, UPLOAD, type Encoded } from "./encoder.js";
 import { encodeInput, type Encoded as EncodedInput } from "./input.js";
 import { JobHandle } from "./job.js";
-import { encodeRemoteInput, encoderOf, READING_MAX_AGE_MS, rereadTopic } from "./remote.js";
+import { encodeRemoteInput, encoderOf, READING_MAX_AGE_MS, REREAD_TIMEOUT_MS, rereadTopic } from "./remote.js";
 import { enclosure } from "./steps/enclosure.js";
 import { isInProvidedTransaction } from "./steps/transactions.js";
 import type { Codec, Upload } from "./store/codec.js";
@@ -254,13 +254,14 @@ export class Producer {
     const last = await persist(() => this.#topicOf(client));
 
     // A worker that has started since the reading may take the options that it refuses.
-    const isStale = reading && (performance.now() >= reading.expiresAt || !encoderOf(this.task, last).takes(options));
-    if (isStale && this.#readings.get(client) === reading) void this.#open(client, last);
+    const isRefused = !encoderOf(this.task, last).takes(options);
+    if (reading && this.#readings.get(client) === reading && (isRefused || performance.now() >= reading.expiresAt)) {
+      void this.#open(client, rereadTopic(client, this.task, last, isRefused ? Infinity : REREAD_TIMEOUT_MS));
+    }
     return encoderOf(this.task, await persist(() => this.#topicOf(client)));
   }
 
-  #open(client: Client, last?: Topic): Promise<Topic> {
-    const topic = last ? rereadTopic(client, this.task, last) : openTopic(client, this.task);
+  #open(client: Client, topic = openTopic(client, this.task)): Promise<Topic> {
     const reading = { topic, expiresAt: Infinity };
     this.#readings.set(client, reading);
     topic.then(

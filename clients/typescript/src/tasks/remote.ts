@@ -50,10 +50,10 @@ export function encoderOf({ name, codec }: Target, { terms, settings, max_priori
   return new Encoder({ name, codec, options, defaults: terms?.defaults, inlineBytes, isUndeclared: !terms });
 }
 
-/** In an outage, it soon returns `last`, because an outbox and a follow-up must not depend on the broker. */
-export async function rereadTopic(client: Client, task: Target, last: Topic): Promise<Topic> {
+/** In an outage, it returns `last` after at most `limitMs`. */
+export async function rereadTopic(client: Client, task: Target, last: Topic, limitMs: number): Promise<Topic> {
   const nodes = nodesOf(client);
-  const timeoutMs = Math.min(nodes.timeoutMs, REREAD_TIMEOUT_MS);
+  const timeoutMs = Math.min(nodes.timeoutMs, limitMs);
   const request = { method: "GET", path: path(task.name), timeoutMs, hasConnected: true } as const;
   try {
     return checkPreset(await send<Topic>(nodes, request));
@@ -70,5 +70,5 @@ export function directCallError(name: string): TypeError {
 
 /** Workers declare this often, so a deploy takes about as long to reach the producers as to settle in the broker. */
 export const READING_MAX_AGE_MS = 10_000;
-/** Outlasts a failover. */
-const REREAD_TIMEOUT_MS = 3000;
+/** Outlasts a failover, but is short, because an outbox and a follow-up must not depend on the broker. */
+export const REREAD_TIMEOUT_MS = 3000;
