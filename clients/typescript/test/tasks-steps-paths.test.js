@@ -226,6 +226,20 @@ for (const [subject, rival] of Object.entries({
   });
 }
 
+test("a stall in a resume changes no winner", async () => {
+  const winners = [];
+  await finish(async ({ note, step, run }) => {
+    const decided = gate();
+    const slow = note("slow", () => decided.then(() => "slow"));
+    await sleep(50);
+    if (run > 1) Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, 2000);
+    winners.push(await Promise.race([slow, sleep(50, "timer")]));
+    await note("next", decided.open);
+    await step.sleep("nap", HOUR_MS);
+  });
+  assert.deepEqual(winners, ["timer", "timer"]);
+});
+
 test("a step that has lost to a timer does not win when it runs again", async () => {
   const winners = [];
   await finish(async ({ note, run }) => {

@@ -41,8 +41,8 @@ export class Turn {
   /** That of the names in the loop's round to which it belongs. */
   readonly prefix: string;
   openedAt = performance.now();
-  /** The `#readingMs` of its `Turns` at that time. */
-  readingMsBefore = 0;
+  /** The `#clockMs` of its `Turns` at that time. */
+  openedAtClockMs = 0;
   /** The number of results that the function had got before this step began. */
   handovers = 0;
   overlaps = false;
@@ -72,7 +72,7 @@ export class Turn {
   /** A later run skips the rounds of a loop, so its last turn must stand for all the time since its `first`. */
   extendBackTo(first: Turn): void {
     this.openedAt = first.openedAt;
-    this.readingMsBefore = first.readingMsBefore;
+    this.openedAtClockMs = first.openedAtClockMs;
     this.overlaps ||= first.overlaps;
     this.begun = first.begun;
     this.saved = first.saved;
@@ -93,9 +93,10 @@ export class Turns {
   readonly #reading = new Set<Turn>();
   /** The cursors that are being read from the store. */
   #loading = 0;
-  /** For how long either has held up the function, as with a slow store. No result is overdue for that reason. */
-  #readingMs = 0;
-  #readingSince: number | undefined;
+  /** Leaves out those reads and the stalls of the process, so that no result is overdue because of either. */
+  #clockMs = 0;
+  #tickedAt = performance.now();
+  #nextTickMaxMs = Infinity;
   /** The saved results that the function does not have yet, by number. */
   readonly #replayed: Turn[] = [];
   /** The new results that get their numbers once no saved one is left. */
@@ -148,7 +149,6 @@ export class Turns {
   open(name: string, prefix: string): Turn {
     const turn = new Turn(name, prefix);
     turn.handovers = this.#handovers;
-    turn.readingMsBefore = this.#readingMs;
     turn.overlaps = this.#open.size > 0;
     [turn.hasOvertaken, this.#hasChangedOrder] = [this.#hasChangedOrder, false];
     if (this.#open.size === 1) for (const other of this.#open) other.overlaps = true;
@@ -164,6 +164,8 @@ export class Turns {
     this.#reading.add(turn);
     this.#begun.add(name);
     this.#react();
+    this.#tick();
+    turn.openedAtClockMs = this.#clockMs;
     return turn;
   }
 
@@ -344,15 +346,20 @@ export class Turns {
     });
   }
 
+  /** While a result waits, ticks are frequent, so a long gap is a stall. */
+  #tick(): void {
+    const now = performance.now();
+    this.#clockMs += Math.min(now - this.#tickedAt, this.#nextTickMaxMs);
+    this.#tickedAt = now;
+
+    if (this.#reading.size > 0 || this.#loading > 0) this.#nextTickMaxMs = 0;
+    else this.#nextTickMaxMs = this.#replayed.length > 0 || this.#ended.size > 0 ? 2 * HOLD_TICK_MS : Infinity;
+  }
+
   readonly #advance = (): void => {
     this.#cancelSuspension?.();
     clearTimeout(this.#holdTimer);
-    if (this.#reading.size > 0 || this.#loading > 0) {
-      this.#readingSince ??= performance.now();
-    } else if (this.#readingSince !== undefined) {
-      this.#readingMs += performance.now() - this.#readingSince;
-      this.#readingSince = undefined;
-    }
+    this.#tick();
     if (this.#reading.size > 0) return;
 
     if (this.#open.size > this.#paused.size) this.#advanceResults();
@@ -387,7 +394,7 @@ export class Turns {
     if (!this.isHeld(turn)) return true;
     if (this.#loading > 0) return false;
 
-    const openMs = performance.now() - turn.openedAt - (this.#readingMs - turn.readingMsBefore);
+    const openMs = this.#clockMs - turn.openedAtClockMs;
     const leftMs = (turn.saved?.ms ?? 0) + HOLD_MARGIN_MS / 2 ** this.#misses - openMs;
     if (leftMs <= 0) {
       this.#misses++;
@@ -395,7 +402,7 @@ export class Turns {
       return true;
     }
     clearTimeout(this.#holdTimer);
-    this.#holdTimer = setTimeout(this.#advance, Math.min(leftMs, HOLD_MARGIN_MS));
+    this.#holdTimer = setTimeout(this.#advance, Math.min(leftMs, HOLD_TICK_MS));
     return false;
   }
 
@@ -445,6 +452,7 @@ function proceed(turn: Turn): void {
 const BEGUN_MAX = 4;
 /** For how long an overdue result is held. Each miss halves it. */
 const HOLD_MARGIN_MS = 1000;
+const HOLD_TICK_MS = 100;
 /** After this many misses, no result is held. A deploy can remove thousands of steps. */
 const MISSES_MAX = 4;
 const LINGER_MS = 2000;
