@@ -506,9 +506,9 @@ def test_keyboard_interrupt_fails_only_its_job(tasks, queues, worker):
 
 def test_slow_receiver_does_not_time_out_its_job(tasks, configure, framework, caplog):
     def linger(**_):
-        time.sleep(1.5)
+        time.sleep(4.5)
 
-    queues = configure(timeout=0.2, max_attempts=1)
+    queues = configure(timeout=3, max_attempts=1)
     result = tasks.echo.enqueue(1)
     framework.signals.task_finished.connect(linger)
     try:

@@ -8,7 +8,6 @@ from datetime import UTC, date, datetime
 import httpx
 import pytest
 
-from harness import until
 from mortarmq import InvalidRequestError, JobConflictError, testing
 from mortarmq.tasks import App, Reject, SignalResult, step
 
@@ -118,24 +117,26 @@ def test_a_signal_during_the_run_is_not_missed(app, serve):
     assert len(handle.result(20)) == 2**20 - 2
 
 
-def test_a_signal_wins_its_race_in_every_run(app, serve):
-    winners = []
+def test_a_signal_wins_its_race_in_every_run(app):
+    winners, is_decided = [], asyncio.Event()
+
+    async def send_and_linger() -> None:
+        await asyncio.to_thread(handle.signal, "abort")
+        await is_decided.wait()
 
     @app.task
     async def job() -> None:
-        work = asyncio.create_task(step.arun("work", asyncio.sleep, 3))
+        work = asyncio.create_task(step.arun("work", send_and_linger))
         abort = asyncio.create_task(step.await_for_signal("abort", "abort"))
         done, _ = await asyncio.wait([work, abort], return_when=asyncio.FIRST_COMPLETED)
         winners.append(done == {abort})
+        is_decided.set()
         await work
-        await step.asleep("nap", 0.1)
+        await step.asleep("nap", DAY)
 
     handle = job.enqueue()
-    serve()
-    until(lambda: handle.status()["state_name"] == "running")
-    handle.signal("abort")
-    handle.result(20)
-    assert winners == [True, True]
+    app.drain(skip_delays=True)
+    assert (winners, handle.status()["state_name"]) == ([True, True], "done")
 
 
 def test_a_signal_that_has_lost_its_race_loses_again(app):
@@ -249,6 +250,12 @@ def test_a_direct_call_gets_the_signals_of_its_test(style):
         child() if style == "blocking" else asyncio.run(child())
 
 
+async def outlast(task) -> None:
+    """Polls, because a step can tell which code awaits it."""
+    while task and not task.done():  # noqa: ASYNC110
+        await asyncio.sleep(0.01)
+
+
 def test_a_canceled_wait_leaves_its_signal_to_the_next_round(app):
     async def more() -> None:
         await asyncio.to_thread(handle.signal, "stop")
@@ -256,7 +263,7 @@ def test_a_canceled_wait_leaves_its_signal_to_the_next_round(app):
 
     async def work(count: int) -> object:
         stop = asyncio.create_task(step.await_for_signal("stop", "stop"))
-        page = asyncio.create_task(step.arun("page", asyncio.sleep, count))
+        page = asyncio.create_task(step.arun("page", outlast, stop if count else None))
         await asyncio.wait([stop, page], return_when=asyncio.FIRST_COMPLETED)
         if stop.done():
             return step.done(count)
@@ -281,7 +288,7 @@ def test_a_wait_that_nothing_awaits_leaves_its_signal_to_the_next_round(app, way
 
     async def work(count: int) -> object:
         stop = asyncio.create_task(step.await_for_signal("stop", "stop"))
-        page = asyncio.create_task(step.arun("page", asyncio.sleep, count))
+        page = asyncio.create_task(step.arun("page", outlast, stop if count else None))
         await asyncio.wait([page] if way == "check" else [stop, page], return_when=asyncio.FIRST_COMPLETED)
         if stop.done():
             await stop
@@ -306,7 +313,7 @@ def test_rounds_cannot_share_a_signal_in_a_task(app, is_gathered, rounds):
 
     async def answer(count: int) -> object:
         message = asyncio.create_task(step.await_for_signal("next", "message"))
-        work = step.arun("work", asyncio.sleep, 0.5)
+        work = step.arun("work", outlast, message)
         await (asyncio.gather(message, work) if is_gathered else work)
         record(await message)
         return step.done() if count == 3 else count + 1

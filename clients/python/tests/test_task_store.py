@@ -16,6 +16,8 @@ from mortarmq.tasks import App, DirectoryStore, Reject, ResultUnavailableError, 
 
 BIG = "x" * (3 << 20)
 SECRET = "Ada Lovelace"
+TIMEOUT = 4
+"""For jobs that an outage outlasts. A stall of the process must not use it up."""
 
 
 class Flaky(DirectoryStore):
@@ -254,7 +256,7 @@ def test_a_resume_fetches_its_values_concurrently(create, store):
     handle = task.enqueue()
     app.drain()
 
-    together, get = threading.Barrier(4, timeout=5), store.get
+    together, get = threading.Barrier(4, timeout=30), store.get
 
     def get_together(path):
         with suppress(threading.BrokenBarrierError):
@@ -356,7 +358,7 @@ def test_a_signal_after_the_end_stores_nothing(app, tmp_path, end):
 @pytest.mark.parametrize("first", ["run", "wait"])
 def test_a_slow_store_does_not_change_the_winner_of_a_race(create, store, first, monkeypatch):
     monkeypatch.setattr("mortarmq.tasks._steps.saved._PRELOAD_NAMES_MAX", 0)
-    app, winners = create(inline_bytes=500), []
+    app, winners, is_decided = create(inline_bytes=500), [], asyncio.Event()
     large = app.task(lambda: "x" * 1000, name="large")
     child = large.enqueue()
     app.drain()
@@ -364,9 +366,10 @@ def test_a_slow_store_does_not_change_the_winner_of_a_race(create, store, first,
     @app.task
     async def race() -> None:
         fast = step.arun("fast", large) if first == "run" else step.await_("fast", child)
-        racers = [asyncio.create_task(it) for it in (fast, step.arun("slow", asyncio.sleep, 0.5))]
+        racers = [asyncio.create_task(it) for it in (fast, step.arun("slow", is_decided.wait))]
         done, _ = await asyncio.wait(racers, return_when=asyncio.FIRST_COMPLETED)
         winners.append(racers.index(done.pop()))
+        is_decided.set()
         await asyncio.gather(*racers)
         await step.asleep("nap", 1000)
 
@@ -390,9 +393,11 @@ def test_a_slow_store_does_not_let_a_timer_beat_a_saved_step(create, store, fail
 
     @app.task
     async def job() -> None:
+        # Only the resume has a short timer, because the first run waits for its saves.
+        timeout = 1 if lengths else 600
         for name in "ab":
             with suppress(TimeoutError):
-                lengths.append(len(await asyncio.wait_for(step.arun(name, asyncio.sleep, 0, "x" * 1000), 1)))
+                lengths.append(len(await asyncio.wait_for(step.arun(name, asyncio.sleep, 0, "x" * 1000), timeout)))
         await step.asleep("nap", 1000)
 
     job.enqueue()
@@ -404,7 +409,7 @@ def test_a_slow_store_does_not_let_a_timer_beat_a_saved_step(create, store, fail
 
 @pytest.mark.parametrize("method", ["get", "put"])
 def test_an_outage_costs_none_of_many_async_jobs_an_attempt(app, store, serve, method, caplog):
-    @app.task(timeout=1, max_attempts=1)
+    @app.task(timeout=TIMEOUT, max_attempts=1)
     async def echo(index: int) -> int:
         return index
 
@@ -412,7 +417,7 @@ def test_an_outage_costs_none_of_many_async_jobs_an_attempt(app, store, serve, m
     store.broken = {method}
     serve(app, concurrency=len(jobs))
     until(lambda: store.failures)
-    time.sleep(2.5 + (STOP_TIMEOUT if method == "put" else 0))
+    time.sleep(TIMEOUT + 1.5 + (STOP_TIMEOUT if method == "put" else 0))
     store.broken.clear()
     assert [it.result(30) for it in jobs] == list(range(40))
     assert "has not stopped" not in caplog.text
@@ -428,7 +433,7 @@ def test_an_outage_costs_none_of_many_async_dead_handlers_an_attempt(app, store,
             raise ConnectionError("the bucket is down")
         return get(path)
 
-    @app.task(timeout=1)
+    @app.task(timeout=TIMEOUT)
     async def fail(index: int) -> None:
         raise Reject("no")
 
@@ -440,7 +445,7 @@ def test_an_outage_costs_none_of_many_async_dead_handlers_an_attempt(app, store,
     jobs = [fail.enqueue(it) for it in range(40)]
     serve(app, concurrency=len(jobs))
     until(lambda: all(it.status()["state_name"] == "dead" for it in jobs))
-    time.sleep(2.5)
+    time.sleep(TIMEOUT + 1.5)
     is_back.set()
     until(lambda: len(attempts) == 40)
     assert set(attempts.values()) == {1}

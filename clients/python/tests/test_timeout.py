@@ -117,9 +117,9 @@ def test_hung_handler_keeps_its_slot_and_its_lease(client, topic, start, unblock
         calls.append((message.text, message.cause))
         await ignore_stop_until(unblocked.is_set)
 
-    start(topic, handle, handler_timeout=0.5, lease=2, concurrency=concurrency, prefetch=10)
+    start(topic, handle, handler_timeout=3, lease=5, concurrency=concurrency, prefetch=10)
     until(lambda: "has not stopped" in caplog.text)
-    time.sleep(2)
+    time.sleep(5)
     assert calls == [("hangs", "first")]
 
     unblocked.set()
@@ -142,7 +142,7 @@ def test_late_return_adds_no_slot(client, topic, start, unblocked, caplog):
         overlaps.append(len(running))
         running.remove(message.sequence)
 
-    start(topic, handle, handler_timeout=1, prefetch=10)
+    start(topic, handle, handler_timeout=3, prefetch=10)
     until(lambda: "has not stopped" in caplog.text)
     unblocked.set()
     until(lambda: overlaps)

@@ -11,7 +11,7 @@ import { fail, gate, newApp, newLogger, newName, proxied, work } from "./support
 import { broker, client, failure, stub, until } from "./support.js";
 
 const MIB = 2 ** 20;
-const SOON = { timeoutMs: 10_000 };
+const SOON = { timeoutMs: 30_000 };
 
 function define(handler, { app = newApp().app, ...options } = {}) {
   return { app, task: app.task(newName(), options, (input, job) => handler(job.step, job, input)) };
@@ -74,14 +74,17 @@ test("concurrent steps keep their output, a resume repeats none, and a late valu
   assert.deepEqual(await outputOf(job), ["a a1", "b b1", "a a2", "b b2"]);
 });
 
-/** Calls every callback in the context of its first caller, as a reused connection does. */
+/** Calls every callback in the context of its first caller, as a reused connection does, but not before `ready`. */
 function newConnection(t) {
   const callbacks = [];
   let timer;
   t.after(() => clearInterval(timer));
-  return (callback) => {
+  return (callback, ready) => {
     timer ??= setInterval(() => callbacks.shift()?.(), 10);
-    return new Promise((resolve) => callbacks.push(() => resolve(callback())));
+    return new Promise((resolve) => {
+      const push = () => callbacks.push(() => resolve(callback()));
+      void (ready ? ready.then(push) : push());
+    });
   };
 }
 
@@ -114,8 +117,9 @@ for (const [subject, handler] of Object.entries({
     return Promise.all(runEach(step, (name) => (name === "a" && void read(), ask(name))));
   },
   "an earlier step still uses": async (step, ask) => {
-    await step.run("a", () => void ask(() => step.emit("a")));
-    await step.run("b", () => sleep(200));
+    const [begun, emitted] = [gate(), gate()];
+    await step.run("a", () => void ask(() => step.emit("a"), begun).then(emitted.open));
+    await step.run("b", () => (begun.open(), emitted));
   },
   "a failed step has opened": async (step, ask) => {
     await step.run("a", () => ask(() => {}).then(fail)).catch(() => {});
@@ -265,7 +269,12 @@ test("a job sends no more than crosses its 16 MiB, in all its attempts", async (
   const { app, saves } = await watched(t);
   const { task } = define(
     async (step, { attempt }) => {
-      for (let count = 0; count < 12; count++) await sleep(count ? 0 : 300, step.emit("x".repeat(MIB - 2)));
+      for (let count = 0; count < 12; count++) {
+        const before = saves.length;
+        step.emit("x".repeat(MIB - 2));
+        // A retry learns from the broker how much room is left.
+        await (count < 2 ? until(() => saves.length > before) : sleep(0));
+      }
       return attempt === 1 ? fail() : "done";
     },
     { app },
@@ -339,7 +348,7 @@ test("a job and its reader outlast a restart of the broker", async (t) => {
   const killed = gate();
   let runs = 0;
   const { app, task } = define(async (step) => (runs++, step.emit("before"), await killed, step.emit("after")), {
-    leaseMs: 2000,
+    leaseMs: 6000,
   });
   const job = await task.enqueue();
   await work(t, app);
@@ -349,7 +358,7 @@ test("a job and its reader outlast a restart of the broker", async (t) => {
     if (type !== "output" || values.push(value) > 1) continue;
     await broker.kill();
     void sleep(200).then(killed.open);
-    void sleep(3000).then(() => broker.restart());
+    void sleep(7000).then(() => broker.restart());
   }
   assert.deepEqual([values, runs], [["before", "after"], 1]);
 });

@@ -12,13 +12,19 @@ import { gate, newApp, newLogger, newName, proxied, savedBy, work } from "./supp
 import { broker, until } from "./support.js";
 
 const HOUR_MS = 3_600_000;
-const SOON = { timeoutMs: 5000 };
+const SOON = { timeoutMs: 30_000 };
 
 /** A task whose function gets `step`, with the number of its runs. */
 function define(handler, { app = newApp().app, ...options } = {}) {
   const count = { runs: 0 };
   const task = app.task(newName(), options, (input, { step }) => (count.runs++, handler(step, input)));
   return { app, task, count };
+}
+
+/** Races a wait against a step, which lasts until the race is over if it `loses`. */
+function raceWithStep(step, wait, loses) {
+  const decided = gate();
+  return Promise.race([wait, step.run("page", () => (loses ? decided : null))]).finally(decided.open);
 }
 
 const stateOf = async (job) => (await job.status()).state_name;
@@ -244,7 +250,7 @@ test("a wait that loses the last race of its round leaves the signal to the next
     (step) =>
       step.loop("work", 0, async (round) => {
         const stop = step.waitForSignal("stop", "stop");
-        const winner = await Promise.race([stop, step.run("page", () => (round === 0 ? null : sleep(1000)))]);
+        const winner = await raceWithStep(step, stop, round > 0);
         hasWorked.open();
         return winner === "stop" ? step.done(round) : round + 1;
       }),
@@ -275,7 +281,7 @@ for (const [subject, wrap] of Object.entries({
       const { app, task } = define((step) =>
         step.loop("work", 0, async (round) => {
           const stop = wrap(step.waitForSignal("stop", "stop"));
-          const winner = await Promise.race([stop, step.run("page", () => (round === 0 ? null : sleep(500)))]);
+          const winner = await raceWithStep(step, stop, round > 0);
           if (winner === "stop") return step.done(round);
 
           await step.run("more", () => job.signal("stop", "stop").then(() => sleep(1500)));
@@ -309,7 +315,9 @@ for (const combinator of ["all", "race"]) {
     const { app, task } = define((step, isNumbered) =>
       step.loop("chat", 0, async (round) => {
         const message = step.waitForSignal("message", isNumbered ? `message-${round}` : "message");
-        await Promise[combinator]([message, step.run("work", () => sleep(combinator === "race" ? 500 : 0))]);
+        await (combinator === "race"
+          ? raceWithStep(step, message, true)
+          : Promise.all([message, step.run("work", () => sleep(0))]));
         return round === 1 ? step.done(round) : round + 1;
       }),
     );
@@ -328,15 +336,17 @@ for (const combinator of ["all", "race"]) {
 }
 
 test("a timeout that ends the attempt beside other steps keeps its deadline", async () => {
+  const [timedOut, continued] = [gate(), gate()];
   const { app, task } = define(
     (step) =>
       Promise.all([
         (async () => {
-          await step.waitForSignal("wait", "go", { timeoutMs: 50 }).finally(() => sleep(600));
+          await step.waitForSignal("wait", "go", { timeoutMs: 50 }).finally(() => (timedOut.open(), continued));
         })(),
         (async () => {
-          await step.run("first", () => sleep(300));
+          await step.run("first", () => timedOut.then(() => sleep(50)));
           await step.run("second", () => {});
+          continued.open();
         })(),
       ]),
     { maxAttempts: 1 },

@@ -112,21 +112,18 @@ test("a direct call waits for stored jobs too", async () => {
   assert.deepEqual([first, second, third.name], [1, 3, "ResultTimeoutError"]);
 });
 
-test("a step is not replayed for another page whose input is a Temporal value", NEEDS_TEMPORAL, async (t) => {
+test("a step is not replayed for another page whose input is a Temporal value", NEEDS_TEMPORAL, async () => {
   const { app } = newApp();
   const task = app.task(newName(), async (_input, { step }) => {
     for (let page = (await step.load("page")) ?? 0; page < 2; page++) {
       const day = new Temporal.PlainDate(2030, 1, page + 1);
       await step.run("fetch", () => `${day}`);
       await step.save("page", page + 1);
-      await step.sleep(`nap ${page}`, 1000);
+      await step.sleep(`nap ${page}`, HOUR_MS);
     }
   });
-  await work(t, app);
-  await assert.rejects(
-    (await task.enqueue()).result({ timeoutMs: 30_000 }),
-    /the cursor "page" and of its input "day"/,
-  );
+  await task.enqueue();
+  await assert.rejects(app.drain({ skipDelays: true }), /the cursor "page" and of its input "day"/);
 });
 
 test("a step refuses a Temporal value as a time or a result", NEEDS_TEMPORAL, async (t) => {

@@ -16,7 +16,7 @@ import { broker, client, until } from "./support.js";
 
 const MIB = 2 ** 20;
 const HOUR_MS = 3_600_000;
-const SOON = { timeoutMs: 10_000 };
+const SOON = { timeoutMs: 30_000 };
 const sha256 = (text) => createHash("sha256").update(text).digest("hex");
 
 /** An app with a store in memory. `before` precedes each call of that, and can delay it or fail. */
@@ -172,7 +172,7 @@ test("a store does not change the key of a unique job", async () => {
 test("an outage of the store costs no attempt and repeats nothing", async (t) => {
   let calls = 0;
   const before = () => (calls++ % 2 === 1 ? Promise.reject(new Error("down")) : undefined);
-  const { app, log } = newApp({ own: broker.client({ timeoutMs: 3000 }), before });
+  const { app, log } = newApp({ own: broker.client({ timeoutMs: 10_000 }), before });
   const effects = [];
   const child = app.task("child", { maxAttempts: 1 }, (input) => (effects.push(input), input));
   const task = app.task("task", { maxAttempts: 1 }, async (input, { step }) => {
@@ -421,10 +421,11 @@ test("a slow store does not change the winner of a race against a timer", async 
   const winners = [];
   const task = app.task("task", async (_input, { step }) => {
     await outgrowPreload(step);
-    const slow = step.run("slow", () => sleep(600, "slow"));
+    const decided = gate();
+    const slow = step.run("slow", () => decided.then(() => "slow"));
     await step.run("large", () => "x".repeat(1000));
     winners.push(await Promise.race([slow, sleep(50, "timer")]));
-    await step.run("next", () => {});
+    await step.run("next", decided.open);
     await slow;
     await step.sleep("nap", HOUR_MS);
   });
@@ -441,10 +442,11 @@ test("a slow load of a cursor does not change the winner of a race against a tim
   const winners = [];
   const task = app.task("task", async (_input, { step }) => {
     await outgrowPreload(step);
-    const slow = step.run("slow", () => sleep(600, "slow"));
+    const decided = gate();
+    const slow = step.run("slow", () => decided.then(() => "slow"));
     await step.load("cursor");
     winners.push(await Promise.race([slow, sleep(50, "timer")]));
-    await step.run("next", () => {});
+    await step.run("next", decided.open);
     await slow;
     await step.save("cursor", "x".repeat(1000));
     await step.sleep("nap", HOUR_MS);
@@ -462,7 +464,9 @@ test("a slow store does not let a timer beat a saved step", async () => {
   const lengths = [];
   const task = app.task("task", async (_input, { step }) => {
     for (const name of "ab") {
-      lengths.push((await Promise.race([step.run(name, () => "x".repeat(1000)), sleep(1000, "")])).length);
+      // Only the resume has a short timer, because the first run waits for its saves.
+      const timer = sleep(delayMs ? 1000 : HOUR_MS, "", { ref: false });
+      lengths.push((await Promise.race([step.run(name, () => "x".repeat(1000)), timer])).length);
     }
     await step.sleep("nap", HOUR_MS);
   });

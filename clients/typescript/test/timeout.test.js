@@ -28,7 +28,7 @@ test("a timeout costs an attempt", async (t) => {
 });
 
 test("P8: a handler that ignores its timeout keeps its slot, its lease and its key", async (t) => {
-  for (const options of [{ prefetch: 10 }, { concurrency: 2 }]) {
+  async function check(options) {
     const [topic, events] = [await newTopic({ max_attempts: 2 }), []];
     await client.publishBatch(
       topic,
@@ -36,20 +36,21 @@ test("P8: a handler that ignores its timeout keeps its slot, its lease and its k
     );
     const handle = async (message) => {
       events.push(`${message.json()} ${message.cause}`);
-      if (events.length === 1) await sleep(2500);
+      if (events.length === 1) await sleep(6000);
       events.push("end");
     };
 
     const { log, done } = start(t, topic, handle, {
       ...options,
       handlerTimeoutMs: 50,
-      leaseMs: 1500,
+      leaseMs: 5000,
       untilEmpty: true,
     });
     await done;
     assert.deepEqual(events, ["0 first", "end", "0 nacked", "end", "1 first", "end"]);
     assert.match(log[0], /the handler of 0:1 has not stopped after its timeout, and keeps its slot and its lease/);
   }
+  await Promise.all([{ prefetch: 10 }, { concurrency: 2 }].map(check));
 });
 
 test("a hung handler keeps its slot, while the others go on", async (t) => {
@@ -74,11 +75,12 @@ test("a handler that ignores its lost lease keeps its slot", async (t) => {
   await client.publish(topic, "lost");
   const handle = async (message) => {
     events.push(message.text());
-    if (message.text() === "lost") await once(message.signal, "abort").then(() => sleep(1500));
+    if (message.text() === "lost")
+      await once(message.signal, "abort").then(() => until(() => /has not stopped/.test(log)));
     events.push("end");
   };
 
-  const { log } = start(t, topic, handle, { prefetch: 1, leaseMs: 1500 });
+  const { log } = start(t, topic, handle, { prefetch: 1, leaseMs: 5000 });
   await until(() => events.length);
   await client.purge(topic);
   await client.publish(topic, "next");

@@ -127,7 +127,11 @@ OUTPUT = {
         output={"$turns/a": [1, RESET, 1], "$turns/a#2": [1]},
     ),
     "encoded at the call": Case([emit(1), op("emit_and_change")], [None] * 2, output={None: [1, ["emitted"]]}),
-    "after its step": Case([run("a", op("emit_later", ms=300)), run("b", op("work", ms=500))], [ANY] * 2, output={}),
+    "after its step": Case(
+        [run("a", op("emit_later", gate="late")), run("b", op("open", gate="late"), hold("emitted"))],
+        [ANY] * 2,
+        output={},
+    ),
     "before a cursor in its step": Case([run("a", emit(1), attempt(SAVE))], refusal="one step per page"),
     "after a cursor in its step": Case([run("a", SAVE, attempt(emit(1)))], refusal="one step per page", output={}),
     "beside a cursor in another step": Case([run("a", SAVE), run("b", emit(1)), SAVE], [ANY] * 3, output={"b": [1]}),
@@ -349,7 +353,7 @@ def test_a_cancel_ends_the_output_and_stops_the_job_before_a_renewal(served):
     events = served.site.events(job)
 
     # The first renewal comes after ten seconds.
-    until(lambda: served.lines("middleware", job), timeout_s=5)
+    until(lambda: served.lines("middleware", job), timeout_s=8)
     assert served.site.events(job) == events
     assert (events[-1]["type"], events[-1]["state_name"]) == ("end", "canceled")
 

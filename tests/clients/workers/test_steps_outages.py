@@ -17,7 +17,7 @@ from .small_disk import SmallDisk
 
 @pytest.mark.long
 def test_a_signal_and_its_wait_survive_the_broker_and_the_worker(steps):
-    worker = steps.serve(lease_s=2)
+    worker = steps.serve(lease_s=6)
     early, waiting = steps.enqueue(receive("a"), delay_ms=HOUR_MS), steps.enqueue(receive("a"))
     speaker = steps.enqueue(run("a", emit(1)), run("b", emit(2), hold(), emit(3)))
     steps.signal(early, "a", 1)

@@ -8,7 +8,23 @@ import pytest
 
 from harness import until
 
-from .scripts import HOUR_MS, MIB, STYLES, fan_out, hold, loop, op, python_only, run, seq, sleep, start, text, wait
+from .scripts import (
+    HOUR_MS,
+    MIB,
+    STYLES,
+    fan_out,
+    hold,
+    loop,
+    op,
+    python_only,
+    receive,
+    run,
+    seq,
+    sleep,
+    start,
+    text,
+    wait,
+)
 
 CARD = run("card", op("fail", unless="gate", kind="coded"))
 """Fails until the gate is open."""
@@ -146,12 +162,10 @@ def test_an_error_that_was_kept_for_a_resume_is_still_retried(steps):
 
 def test_the_winner_of_a_race_stays(steps):
     steps.serve()
-    slow, fast = run("slow", op("work", ms=300), value="slow"), run("fast", value="fast")
-    jobs = [
-        steps.enqueue(op("race", script=script, keep=True), run("linger", op("work", ms=500)), pause())
-        for script in ([slow, fast], [fast, slow])
-    ]
-    for job in jobs:
+    for order in (1, -1):
+        racers = [run("slow", hold(f"won {order}"), value="slow"), run("fast", value="fast")]
+        linger = run("linger", op("open", gate=f"won {order}"), op("work", ms=200))
+        job = steps.enqueue(op("race", script=racers[::order], keep=True), linger, pause())
         assert resume(steps, job)[0] == "fast"
         assert sorted(steps.steps_run(job)) == ["fast", "linger", "slow"]
 
@@ -222,7 +236,7 @@ def test_a_step_that_lost_against_a_timer_loses_again_after_a_resume_has_missed_
 def test_a_step_that_has_won_in_a_retry_against_a_failed_one_stays_the_winner(steps):
     steps.serve()
     flaky = run("flaky", op("work", ms=50), op("fail_once", mark="failed"))
-    race = op("race", script=[flaky, run("slow", op("work", ms=600), value="slow")], keep=True)
+    race = op("race", script=[flaky, run("slow", hold("failed"), op("work", ms=600), value="slow")], keep=True)
     job = steps.enqueue(race, run("linger", op("work", ms=200)), pause())
     assert resume(steps, job)[0] == "slow"
 
@@ -231,8 +245,8 @@ def test_a_step_that_has_won_in_a_retry_against_a_failed_one_stays_the_winner(st
 def test_a_step_that_lost_against_a_timer_loses_again(steps, style, keep):
     steps.serve()
     timer = seq(op("work", ms=200), text(1))
-    race = op("race", script=[run("slow", op("work", ms=600)), timer], keep=keep)
-    job = steps.enqueue(race, run("fallback", op("work", ms=600)), pause())
+    race = op("race", script=[run("slow", hold("lost")), timer], keep=keep)
+    job = steps.enqueue(race, run("fallback", op("open", gate="lost"), op("work", ms=600)), pause())
 
     assert resume(steps, job)[0] == [None, "x"]
     assert steps.steps_run(job) == ["slow", "fallback"]
@@ -306,10 +320,10 @@ def test_a_suspension_that_would_discard_a_timer_is_refused(steps):
 
 def test_a_sleep_that_is_due_at_a_resume_still_loses(steps):
     steps.serve()
-    race = op("race", script=[sleep("limit", 1000), run("work", op("work", ms=100), value="won")])
+    race = op("race", script=[sleep("limit", 4000), run("work", op("work", ms=100), value="won")])
     job = steps.enqueue(race, op("fail", unless="gate"))
     steps.death(job)
-    time.sleep(1)
+    time.sleep(4)
     steps.open()
     steps.change(job, "retry")
     assert steps.result(job)[0] == "won"
@@ -317,8 +331,8 @@ def test_a_sleep_that_is_due_at_a_resume_still_loses(steps):
 
 def test_a_sleep_can_win_a_race(steps):
     steps.serve()
-    race = op("race", script=[run("work", op("work", ms=700), value="won"), sleep("limit", 200)], keep=True)
-    job = steps.enqueue(race, pause())
+    race = op("race", script=[run("work", hold("lost"), value="won"), sleep("limit", 200)], keep=True)
+    job = steps.enqueue(race, run("next", op("open", gate="lost")), pause())
     assert resume(steps, job)[0] is None
 
 
@@ -341,8 +355,10 @@ def test_a_resume_that_would_lack_what_a_step_has_written_to_a_variable_is_refus
     steps.serve()
     # All steps of the interpreter have the same code, so what is known of this one must not apply to the others.
     steps.result(steps.enqueue(op("write", change="nothing", script=[])))
-    jobs = steps.enqueue_all([[op("write", change=it, fails=fails, script=[sleep("nap", 300)])] for it in WRITES])
+    jobs = steps.enqueue_all([[op("write", change=it, fails=fails, script=[receive("go")])] for it in WRITES])
     for variable, job in zip(WRITES, jobs, strict=True):
+        steps.wait_until_suspended(job)
+        steps.signal(job, "go")
         check_refused(steps, job, "write", variable, "this resume", "outside")
 
 
@@ -357,8 +373,10 @@ def test_a_step_may_change_what_no_resume_lacks(steps):
 def test_a_resume_that_would_lack_what_a_step_has_done_to_an_argument_is_refused(steps):
     steps.serve()
     changes = ("rows", "nested", "agent", "field", "pages", "seen")
-    jobs = steps.enqueue_all([[op("hand", change=it, script=[sleep("nap", 300)])] for it in changes])
+    jobs = steps.enqueue_all([[op("hand", change=it, script=[receive("go")])] for it in changes])
     for job in jobs:
+        steps.wait_until_suspended(job)
+        steps.signal(job, "go")
         check_refused(steps, job, "write", "this resume", "outside")
 
 
@@ -471,12 +489,12 @@ def test_progress_does_not_go_back_at_a_resume(steps, proxy):
 
 
 def test_a_rejection_in_a_step_outlasts_an_outage_that_delays_the_last_save(steps):
-    steps.serve(lease_s=3)
+    steps.serve(lease_s=5)
     job = steps.enqueue(run("card", hold(), op("progress", value="declined"), size=MIB - 1))
     steps.wait_until_held(job)
     steps.site.node.kill()
     steps.open()
-    time.sleep(7)
+    time.sleep(9)
     steps.site.node.start()
     until(steps.site.node.is_ready)
 

@@ -183,8 +183,10 @@ class Interpreter {
     this.step.emit(new Map());
   }
 
-  emit_later({ ms }) {
-    setTimeout(this.step.emit, ms, "late");
+  /** Emits once the gate is open, and then opens `emitted`. */
+  emit_later({ gate }) {
+    const { emit } = this.step;
+    void this.block({ gate }).then(() => (emit("late"), this.open({ gate: "emitted" })));
   }
 
   speak({ name, words, ms }) {

@@ -227,8 +227,16 @@ class Interpreter:
     def do_emit_opaque(self):
         own_emit.get()(threading.Lock())
 
-    def do_emit_later(self, ms):
-        threading.Timer(ms / 1000, own_emit.get(), ["late"]).start()
+    def do_emit_later(self, gate):
+        """Emits once the gate is open, and then opens `emitted`."""
+
+        def emit_late(emit):
+            while not os.path.exists(gate):
+                time.sleep(TICK)
+            emit("late")
+            self.do_open("emitted")
+
+        threading.Thread(target=emit_late, args=[own_emit.get()], daemon=True).start()
 
     def do_speak(self, name, words, ms):
         """A step that returns the text which it has emitted. Each call has other words."""
