@@ -91,6 +91,9 @@ pub struct TopicView {
     /// Its current JSON Schema.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub schema: Option<JsonText>,
+    /// What the workers of its task have declared for producers that lack the task's code.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub terms: Option<JsonText>,
     /// Its partitions.
     pub partition_stats: Vec<TopicPartitionView>,
     /// Up to 100 of the topics that move with it, including itself. Only a GET without `partition` has it, and only with several shards.

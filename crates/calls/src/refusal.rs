@@ -41,6 +41,7 @@ pub fn failure(refusal: &Refusal) -> Failure {
         | Refusal::Move(_)
         | Refusal::ProfileVersion
         | Refusal::DeclarationsChanged
+        | Refusal::KeysPaused
         | Refusal::NodeTableVersion => {
             return back_pressure(&format!("{refusal}: retry later"));
         }
@@ -94,6 +95,7 @@ const fn subcode(refusal: &Refusal) -> Option<Subcode> {
     match refusal {
         Refusal::DelayedFull { .. } | Refusal::DelayQuota { .. } => Some(Subcode::DelayLimit),
         Refusal::QueueFull { is_oversized: true, .. } => Some(Subcode::ExceedsMaxReadyBytes),
+        Refusal::Recurring(RecurringError::Full { .. }) => Some(Subcode::ScheduleLimit),
         _ => None,
     }
 }
@@ -144,12 +146,24 @@ const fn exchange_code(error: &ExchangeError) -> ErrorCode {
     }
 }
 
+/// The failure of a task whose topic has other priorities than its code.
+#[must_use]
+pub fn other_priorities(topic: &str, actual: u8, wanted: u8) -> Failure {
+    let text = format!(
+        "the topic {topic} exists with max_priority={actual}, not {wanted}, which is fixed at creation unless the topic has one \
+         partition and no worker yet: change the option, or give the task another name"
+    );
+    Failure::new(ErrorCode::TopicExistsMismatch, text)
+}
+
 const fn schedule_code(error: &RecurringError) -> ErrorCode {
     match error {
         RecurringError::Unknown(_) => ErrorCode::UnknownSchedule,
         RecurringError::NotOwner => ErrorCode::Forbidden,
         RecurringError::Outdated => ErrorCode::Backpressure,
         RecurringError::TooLarge(_) => ErrorCode::TooLarge,
+        RecurringError::Name => ErrorCode::MalformedPayload,
+        RecurringError::Full { .. } => ErrorCode::QuotaExceeded,
     }
 }
 

@@ -4,7 +4,7 @@ use axum::http::header::{CACHE_CONTROL, RETRY_AFTER, WWW_AUTHENTICATE};
 use axum::http::{HeaderValue, StatusCode};
 use axum::response::{IntoResponse, Response};
 use mortarmq_admin_api::{ErrorBody, JobView, Objection};
-use mortarmq_calls::{ErrorCode, Failure, Outcome};
+use mortarmq_calls::{ErrorCode, Failure, Outcome, Subcode};
 
 use crate::response::json_line;
 
@@ -147,8 +147,10 @@ impl Refusal {
 
 impl From<Failure> for Refusal {
     fn from(failure: Failure) -> Self {
+        // Clients retry a 429, and waiting frees no schedule.
+        let is_permanent = failure.subcode == Some(Subcode::ScheduleLimit);
         Self {
-            status: status(failure.code, failure.outcome),
+            status: if is_permanent { StatusCode::CONFLICT } else { status(failure.code, failure.outcome) },
             failure,
             is_stale: false,
             is_acked: false,

@@ -53,6 +53,7 @@ pub use mortarmq_service::{backoff_warning, check_binding, check_exchange};
 pub use mortarmq_shard::LinkError;
 pub use mortarmq_shard::names::name_key;
 pub use mortarmq_shard::queue::QueueSettingError;
+pub use mortarmq_shard::recurring::check_name as check_schedule_name;
 pub use mortarmq_shard::settings::Preset;
 pub use mortarmq_shard::settings::{Scope, Setting, SettingsPatch, canonical_key};
 pub use mortarmq_shard::state::links::{CHILDREN_MAX, LINK_DELAY_MAX_MS, RETENTION_MARGIN_MS};

@@ -11,8 +11,7 @@ use mortarmq_calls::{
     ScheduleList, ScheduleSelection, ScheduleStatus, queries,
 };
 use mortarmq_shard::command::Editor;
-use mortarmq_shard::names::check_name;
-use mortarmq_shard::recurring::{Definition, Recurring, RecurringError, Timing, Validation};
+use mortarmq_shard::recurring::{Definition, Recurring, RecurringError, Timing, Validation, check_name};
 use mortarmq_shard::{Catalog, Listing, Times};
 use mortarmq_wire::{ErrorCode, Outcome};
 use serde_json::json;
@@ -309,7 +308,7 @@ pub(crate) fn definition(caller: &Caller, timing: Timing, message: &Message) -> 
 }
 
 fn check_schedule_name(name: &str) -> Result<(), Failure> {
-    check_name(name).map_err(|error| Failure::new(ErrorCode::InvalidTopic, format!("invalid schedule name: {error}")))
+    check_name(name).map_err(|error| failure(&error.into()))
 }
 
 fn invalid(text: impl Into<String>) -> Failure {

@@ -37,6 +37,8 @@ pub struct Declaration {
     pub schema_version: u32,
     /// Whether its workers consume the group [`ON_DEAD_GROUP`] of the dead-letter topic.
     pub has_on_dead: bool,
+    /// A JSON object for producers that lack the task's code, which only the clients interpret; empty for none.
+    pub terms: String,
 }
 
 impl Declaration {
@@ -85,6 +87,12 @@ impl Declarations {
         self.0.iter().rev().find_map(|declaration| Some((declaration.schedule.as_ref()?, declaration.schema_version)))
     }
 
+    /// The terms in force, if any declaration has some.
+    #[must_use]
+    pub fn terms(&self) -> Option<&str> {
+        self.0.iter().rev().map(|declaration| declaration.terms.as_str()).find(|terms| !terms.is_empty())
+    }
+
     /// Whether any declaration handles dead jobs.
     #[must_use]
     pub fn has_on_dead(&self) -> bool {
@@ -117,7 +125,7 @@ impl State {
 pub const TASK_SCHEDULE: &str = "task";
 
 /// The settings that a task can declare. None of them drops a message, or sends one elsewhere.
-pub const TASK_SETTINGS: [Setting; 11] = [
+pub const TASK_SETTINGS: [Setting; 12] = [
     Setting::LeaseMs,
     Setting::MaxAttempts,
     Setting::RetryBackoffBaseMs,
@@ -129,6 +137,7 @@ pub const TASK_SETTINGS: [Setting; 11] = [
     Setting::Fair,
     Setting::MaxLeasesPerKey,
     Setting::KeyIntervalMs,
+    Setting::InlineBytes,
 ];
 
 /// Those without which a job could run too often, too early, or beside another.

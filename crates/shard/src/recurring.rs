@@ -5,7 +5,9 @@
 //! # Invariants
 //! 1. Every recurring message belongs to an existing topic, and has one entry in the index of due times unless it is paused.
 //! 2. Its next occurrence is after that of its last message, so that no occurrence is published twice.
-//! 3. `bytes` is the total size of all definitions.
+//! 3. `bytes` is the total size of all definitions, and `usages` are their totals by topic and app.
+
+pub mod quota;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -15,11 +17,11 @@ use imbl::OrdMap;
 use mortarmq_types::{CommitIndex, Partition, Seq, WallTime};
 use serde::{Deserialize, Serialize};
 
+use self::quota::{Usage, Usages};
 use crate::command::Editor;
 use crate::outcome::{LinkError, Refusal};
 use crate::settings::Setting;
-use crate::state::quota::Quota;
-use crate::state::{State, Topic};
+use crate::state::Topic;
 
 /// All recurring messages of a shard.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -28,6 +30,8 @@ pub struct RecurringMessages {
     by_name: OrdMap<(String, String), Arc<Recurring>>,
     by_turn: OrdMap<Turn, Arc<Recurring>>,
     pub(crate) bytes: usize,
+    /// What counts toward the limits.
+    pub usages: Usages,
 }
 
 /// A schedule and its progress.
@@ -131,6 +135,20 @@ pub enum RecurringError {
     /// The message has this many bytes, which are too many.
     #[error("the message has {0} bytes with its key and headers, but a schedule stores at most {MESSAGE_BYTES_MAX}")]
     TooLarge(usize),
+    /// The name is invalid.
+    #[error(
+        "the name of a schedule must have 1 to {NAME_BYTES_MAX} bytes without a control character, and be neither . nor .."
+    )]
+    Name,
+    /// A limit of its topic or app is reached.
+    #[error("the {scope} has reached its limit of {limit} {what}; delete some")]
+    Full {
+        /// `topic` or `app`.
+        scope: &'static str,
+        limit: usize,
+        /// The unit of the limit.
+        what: &'static str,
+    },
 }
 
 impl RecurringMessages {
@@ -163,25 +181,37 @@ impl RecurringMessages {
 
     /// The schedules that are due, earliest first.
     pub fn due(&self, now: WallTime) -> impl Iterator<Item = &Arc<Recurring>> {
-        self.by_turn.values().take_while(move |found| found.turn.at <= now)
+        self.due_from(Turn::default(), now)
+    }
+
+    /// The same, without those before a turn.
+    pub fn due_from(&self, first: Turn, now: WallTime) -> impl Iterator<Item = &Arc<Recurring>> {
+        self.by_turn.range(first..).map(|(_, found)| found).take_while(move |found| found.turn.at <= now)
     }
 
     /// Adds or replaces a schedule.
     pub(crate) fn insert(&mut self, recurring: Recurring) {
-        self.remove(&recurring.topic, &recurring.name);
+        let new = Arc::new(recurring);
+        let old = self.by_name.insert((new.topic.clone(), new.name.clone()), Arc::clone(&new));
+        self.unindex(&new.topic, old.as_deref(), Usage::of(&new));
 
-        let recurring = Arc::new(recurring);
-        self.bytes += recurring.definition.bytes();
-        if !recurring.is_paused {
-            self.by_turn.insert(recurring.turn, Arc::clone(&recurring));
+        self.bytes += new.definition.bytes();
+        if !new.is_paused {
+            self.by_turn.insert(new.turn, new);
         }
-        self.by_name.insert((recurring.topic.clone(), recurring.name.clone()), recurring);
     }
 
     pub(crate) fn remove(&mut self, topic: &str, name: &str) {
-        if let Some(removed) = self.by_name.remove(&(topic.to_owned(), name.to_owned())) {
-            self.by_turn.remove(&removed.turn);
-            self.bytes -= removed.definition.bytes();
+        let old = self.by_name.remove(&(topic.to_owned(), name.to_owned()));
+        self.unindex(topic, old.as_deref(), Usage::default());
+    }
+
+    /// Takes a schedule out of the index and the totals, and counts the usage of its replacement.
+    fn unindex(&mut self, topic: &str, old: Option<&Recurring>, replacement: Usage) {
+        self.usages.replace(topic, old.map(Usage::of).unwrap_or_default(), replacement);
+        if let Some(old) = old {
+            self.by_turn.remove(&old.turn);
+            self.bytes -= old.definition.bytes();
         }
     }
 
@@ -201,33 +231,9 @@ impl RecurringMessages {
         }
 
         let bytes: usize = self.all().map(|found| found.definition.bytes()).sum();
-        assert_eq!(self.bytes, bytes, "recurring invariant 3");
-    }
-}
-
-impl State {
-    /// Checks that a schedule can be added or replaced within the limits.
-    ///
-    /// # Errors
-    /// The limit that it would exceed.
-    pub fn check_schedule_room(&self, new: &Recurring) -> Result<(), Refusal> {
-        let old = self.recurring.get(&new.topic, &new.name);
-        let added = usize::from(old.is_none());
-        let added_bytes = new.definition.bytes().saturating_sub(old.map_or(0, |old| old.definition.bytes()));
-
-        let of_topic = || self.recurring.of_topic(&new.topic);
-        let topic_bytes: usize = of_topic().map(|found| found.definition.bytes()).sum();
-        for (needed, limit, what) in [
-            (of_topic().count() + added, PER_TOPIC_MAX, "schedules per topic"),
-            (topic_bytes + added_bytes, TOPIC_BYTES_MAX, "bytes of schedules' messages per topic"),
-        ] {
-            if needed > limit {
-                return Err(Refusal::CatalogQuota { what, limit });
-            }
-        }
-
-        self.check_quota(Quota::Schedules, added)?;
-        self.check_quota(Quota::ScheduleBytes, added_bytes)
+        let mut usages = Usages::default();
+        self.all().for_each(|found| usages.replace(&found.topic, Usage::default(), Usage::of(found)));
+        assert_eq!((self.bytes, &self.usages), (bytes, &usages), "recurring invariant 3");
     }
 }
 
@@ -291,13 +297,16 @@ impl Definition {
     }
 }
 
-/// The most schedules of one topic. Deleting the topic takes a step for each.
-pub const PER_TOPIC_MAX: usize = 1000;
-/// The most bytes of one topic's definitions. One response lists them all.
-pub const TOPIC_BYTES_MAX: usize = 4 << 20;
-/// Every checkpoint contains all schedules, and every scrape of the metrics lists them.
-pub(crate) const TOTAL_MAX: usize = 10_000;
-pub(crate) const TOTAL_BYTES_MAX: usize = 16 << 20;
+/// Validates the name of a schedule.
+///
+/// # Errors
+/// Unless it is text that fits into a header and a path.
+pub fn check_name(name: &str) -> Result<(), RecurringError> {
+    let is_valid = !matches!(name, "" | "." | "..") && name.len() <= NAME_BYTES_MAX && !name.contains(char::is_control);
+    if is_valid { Ok(()) } else { Err(RecurringError::Name) }
+}
+
+const NAME_BYTES_MAX: usize = 255;
 const MESSAGE_BYTES_MAX: usize = 64 << 10;
 /// A smaller difference between the clocks of two leaders passes before anybody could act on it.
 const CLOCK_SKEW_S: u64 = 10;

@@ -303,6 +303,15 @@ rules! {
     WorkersTakeHeads, since 6;
     /// Before, a message superseded one of another key with the same hash.
     KeysAreCompared, since 6;
+
+    // Version 6: mixed fleets and many tenants.
+
+    /// Before, a declaration had no terms for producers, a topic no `inline_bytes`, and no topic could gain priorities.
+    TasksStateTerms, since 6;
+    /// Before, a topic had at most 1,000 schedules and a shard 10,000, those of tasks included, and their names were like those of groups.
+    SchedulesPerApp, since 6;
+    /// Before, a postponement could not pause its key.
+    KeysPause, since 6;
 }
 
 impl Rule {

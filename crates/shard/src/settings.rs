@@ -164,6 +164,9 @@ settings! {
         "If true, the topic and its messages are deleted when its last consumer ends.";
     DeleteIdleMs = 73, "delete_idle_ms", Topic, Range::Between(0, AGE_MAX_MS), 0,
         "Deletes the topic and its messages after this long without a consumer, receive or declare; 0 = never.";
+    InlineBytes = 74, "inline_bytes", Topic, Range::Between(0, 1_048_576), UNSET,
+        "The largest value that a task's jobs keep outside its [store](store.md). A larger signal is refused, and \
+         `app.remote` sends no larger arguments. An app with a store sets it.";
 }
 
 /// In a patch, unsets a setting. It is also the value of a setting without a default. It lies outside every range, and needs
@@ -303,6 +306,7 @@ impl Setting {
     pub const fn rule(self) -> Option<Rule> {
         match self {
             Self::Fair | Self::MaxLeasesPerKey | Self::KeyIntervalMs | Self::KeepLatest => Some(Rule::KeySettings),
+            Self::InlineBytes => Some(Rule::TasksStateTerms),
             _ if self as u8 >= Self::RateLimit as u8 => Some(Rule::QueueSettings),
             _ => None,
         }

@@ -352,6 +352,8 @@ pub enum Mutant {
     TurnsForgotten,
     /// A key is not woken when its interval ends.
     KeyNotWoken,
+    /// A postponement does not pause its key.
+    KeyPauseIgnored,
     /// An earlier message supersedes the latest of its key (P4).
     LatestSuperseded,
     /// A message supersedes one of another key with the same hash (P4).

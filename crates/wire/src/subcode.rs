@@ -20,6 +20,8 @@ pub enum Subcode {
     GroupRequired,
     /// the message exists, but the group starts after it
     GroupStartsLater,
+    /// the topic or its app has no room for the schedule, until some are deleted
+    ScheduleLimit,
     /// the schema is valid, but is not known to accept everything that the current version does
     SchemaIncompatible,
     /// the request used plain HTTP on a listener that requires TLS

@@ -72,6 +72,9 @@ pub struct DeclareTask {
     pub rights: DeclarerRights,
     /// Whether the worker is starting, and so logs what an operator has changed.
     pub is_starting: bool,
+    /// The highest priority that the topic must gain, if it has none yet.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub max_priority: Option<u8>,
 }
 
 /// A task, as a worker's code has it.
@@ -83,6 +86,9 @@ pub struct NewDeclaration {
     pub schedule: Option<Arc<Definition>>,
     /// Whether the worker handles its dead jobs.
     pub has_on_dead: bool,
+    /// Its [terms](mortarmq_shard::declaration::Declaration::terms).
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub terms: String,
 }
 
 /// What a worker's credential may do with a topic besides consuming it.

@@ -117,8 +117,8 @@ impl Fair {
 
     /// Drops the fair index, except the intervals, the latest messages and the unique leases, which cannot be rebuilt from the entries.
     fn drop_index(&mut self) {
-        let Self { stored, interval_order, .. } = std::mem::take(self);
+        let Self { stored, interval_order, pauses, .. } = std::mem::take(self);
         let stored = Stored { indexed_below: None, keys: ChunkedMap::default(), ..stored };
-        *self = Self { stored, interval_order, ..Self::default() };
+        *self = Self { stored, interval_order, pauses, ..Self::default() };
     }
 }

@@ -1,16 +1,26 @@
 //! Intervals: the least time between two leases of a key. Only the last lease is stored, so a changed length applies at once.
+//!
+//! The pause of a key is stored as a lease at the pause's end, so it shares the timers, limits and snapshots of intervals.
 
-use mortarmq_types::{KeyHash, LeaseTime, TopicTime, mutant};
+use mortarmq_types::{DeliveryId, KeyHash, LeaseTime, Seq, TopicTime, mutant};
 
 use super::Fair;
 use crate::group_partition::GroupPartition;
-use crate::rules::{DOWNTIME_MAX_MS, Now};
+use crate::rules::{DOWNTIME_MAX_MS, GroupRules, Now};
 
 /// The time of a key's last lease, on both clocks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct LastLease {
     pub(crate) cluster: TopicTime,
     pub(crate) lease: LeaseTime,
+    /// Whether the time is the end of a pause instead.
+    pub(crate) is_pause: bool,
+}
+
+impl LastLease {
+    const fn at(now: Now) -> Self {
+        Self { cluster: now.cluster, lease: now.lease, is_pause: false }
+    }
 }
 
 impl Fair {
@@ -18,7 +28,7 @@ impl Fair {
         if self.stored.rules.interval_ms == 0 || !key.is_some() {
             return;
         }
-        let running = self.set_interval(key, Some(LastLease { cluster: now.cluster, lease: now.lease }));
+        let running = self.set_interval(key, Some(LastLease::at(now)));
         assert_eq!(running, None, "key {key:?} is leased within its interval");
     }
 
@@ -30,14 +40,30 @@ impl Fair {
         let running = self.stored.intervals.remove(&key);
         if let Some(running) = running {
             self.interval_order.remove(&(running, key));
+            self.pauses -= u64::from(running.is_pause);
         }
         if let Some(last) = last {
             self.stored.intervals.insert(key, last);
             self.interval_order.insert((last, key));
+            self.pauses += u64::from(last.is_pause);
         }
 
         self.rank(key, state);
         running
+    }
+
+    pub(super) fn is_paused(&self, key: KeyHash) -> bool {
+        self.pauses > 0 && self.stored.intervals.get(&key).is_some_and(|last| last.is_pause)
+    }
+
+    /// Whether a key waits for an interval that is no pause.
+    pub(super) fn is_resting(&self, key: KeyHash) -> bool {
+        self.stored.intervals.get(&key).is_some_and(|last| !last.is_pause)
+    }
+
+    /// Whether anything but the order can keep a key from getting a lease.
+    pub(super) fn is_limited(&self) -> bool {
+        self.stored.rules.is_limited() || self.pauses > 0
     }
 
     /// When an interval ends, given the total downtime.
@@ -48,6 +74,47 @@ impl Fair {
 }
 
 impl GroupPartition {
+    /// The key of a message that has one, if this delivery of it is live.
+    #[must_use]
+    pub fn leased_key(&self, seq: Seq, delivery: DeliveryId) -> Option<KeyHash> {
+        let entry = self.entries.get(seq)?;
+        (entry.lease()?.delivery_id == delivery && entry.key_hash.is_some()).then_some(entry.key_hash)
+    }
+
+    /// Gives a key no lease for a time, unless it is paused for longer. Only a fair group knows keys, so any other ignores this.
+    pub fn pause_key(&mut self, key: KeyHash, duration_ms: u64, rules: &GroupRules, now: Now) {
+        if rules.fair.is_none() || !key.is_some() {
+            return;
+        }
+        if self.fair.is_none() {
+            self.follow_rules(rules, &mut 0);
+        }
+
+        let (cluster, lease) = (now.cluster.after_ms(duration_ms), now.lease.after_ms(duration_ms));
+        let pause = LastLease { cluster, lease, is_pause: true };
+        let fair = self.fair_mut();
+        let running = fair.stored.intervals.get(&key).map(|last| fair.end_of(*last, now.gaps_ms()));
+        mutant!(KeyPauseIgnored, return);
+        if running < Some(fair.end_of(pause, now.gaps_ms())) {
+            fair.set_interval(key, Some(pause));
+        }
+    }
+
+    /// Whether any key is paused.
+    #[must_use]
+    pub fn has_paused_keys(&self) -> bool {
+        self.fair.as_ref().is_some_and(|fair| fair.pauses > 0)
+    }
+
+    /// Ends the pauses of all keys. Each has replaced its key's last lease, so a new interval begins.
+    pub fn resume_keys(&mut self, now: Now) {
+        let Some(fair) = &mut self.fair else { return };
+        let next = (fair.stored.rules.interval_ms != 0).then(|| LastLease::at(now));
+        let paused: Vec<_> =
+            fair.interval_order.iter().filter(|(last, _)| last.is_pause).map(|(_, key)| *key).collect();
+        paused.into_iter().for_each(|key| _ = fair.set_interval(key, next));
+    }
+
     /// When the interval of a key ends, if one is running.
     #[must_use]
     pub fn interval_end(&self, key: KeyHash, now: Now) -> Option<TopicTime> {

@@ -50,7 +50,7 @@ impl GroupPartition {
 
     /// The key whose next lease is kept for an isolated message. Under a limit, its other messages would otherwise take every one.
     pub(super) fn isolating_key(&self) -> Option<KeyHash> {
-        if self.ready_alone() == 0 || !self.fair.as_ref()?.stored.rules.is_limited() {
+        if self.ready_alone() == 0 || !self.fair.as_ref()?.is_limited() {
             return None;
         }
 

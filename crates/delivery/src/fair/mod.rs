@@ -47,8 +47,10 @@ pub(crate) struct Fair {
     ranking: BTreeSet<(Rank, KeyHash)>,
     /// The running intervals, oldest first.
     interval_order: BTreeSet<(LastLease, KeyHash)>,
-    /// The number of keys that have a ready message and are in an interval.
+    /// The number of keys that have a ready message and are in an interval that is no pause.
     resting: u64,
+    /// The number of intervals that are pauses.
+    pauses: u64,
 }
 
 /// The part of a fair group's state that a snapshot shares.
@@ -157,7 +159,7 @@ impl Fair {
 
     fn rank(&mut self, key: KeyHash, state: Key) {
         match state.ready > 0 && key.is_some() {
-            true if self.stored.intervals.contains_key(&key) => self.resting += 1,
+            true if self.stored.intervals.contains_key(&key) => self.resting += u64::from(!self.is_paused(key)),
             true => _ = self.ranking.insert((state.rank, key)),
             false => {}
         }
@@ -165,7 +167,7 @@ impl Fair {
 
     fn unrank(&mut self, key: KeyHash, state: Key) {
         if state.ready > 0 && key.is_some() && !self.ranking.remove(&(state.rank, key)) {
-            self.resting -= 1;
+            self.resting -= u64::from(!self.is_paused(key));
         }
     }
 }

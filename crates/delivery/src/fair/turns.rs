@@ -85,7 +85,7 @@ impl Fair {
 
     /// Whether a limit keeps a key from getting a lease.
     pub(crate) fn is_at_limit(&self, key: KeyHash) -> bool {
-        self.stored.rules.is_limited()
+        self.is_limited()
             && key.is_some()
             && (self.free_leases(self.key(key).rank) == 0 || self.stored.intervals.contains_key(&key))
     }
@@ -133,7 +133,7 @@ impl GroupPartition {
         let ready = self.ready_messages() - self.ready_alone();
         let Some(fair) = &self.fair else { return ready };
         let all = ready + self.packed_outside_queues();
-        if !fair.stored.rules.is_limited() || self.is_repositioning() {
+        if !fair.is_limited() || self.is_repositioning() {
             return all;
         }
 
@@ -149,13 +149,13 @@ impl GroupPartition {
         all.min(first + others + waiting(KeyHash::NONE, u64::MAX))
     }
 
-    /// The number of keys whose next message waits for the end of an interval.
+    /// The number of keys whose next message waits for the end of an interval. A pause can last for hours, so it does not count.
     #[must_use]
     pub fn resting_keys(&self) -> u64 {
         let Some(fair) = &self.fair else { return 0 };
 
         // `resting` omits isolated messages. Count one key for them, or the demand would be 0 while only they wait.
-        let has_isolated = self.isolated_candidates().any(|(key, _)| fair.stored.intervals.contains_key(&key));
+        let has_isolated = self.isolated_candidates().any(|(key, _)| fair.is_resting(key));
         fair.resting.max(u64::from(has_isolated))
     }
 
@@ -171,12 +171,15 @@ impl GroupPartition {
             return Some(ReachedLimit { limit: Limit::KeyLeases, value: fair.max_leases(rank).into(), blocker });
         }
         let blocker = fair.ready.first(key).map(Place::seq);
+        if fair.is_paused(key) {
+            return Some(ReachedLimit { limit: Limit::KeyPause, value: 0, blocker });
+        }
         Some(ReachedLimit { limit: Limit::KeyInterval, value: rules.interval_ms.into(), blocker })
     }
 
     /// The limits per key that hold back the longest waiting messages.
     pub fn key_limits(&self) -> impl Iterator<Item = ReachedLimit> {
-        let fair = self.fair.iter().filter(|fair| fair.stored.rules.is_limited());
+        let fair = self.fair.iter().filter(|fair| fair.is_limited());
         let busiest = fair.clone().flat_map(|fair| fair.ranking.last().map(|(_, key)| *key));
         let oldest = fair.flat_map(|_| self.longest_ready(Seq::ZERO)).map(|(seq, _)| self.entry(seq).key_hash);
         let held = self.fair.iter().flat_map(|fair| fair.ranking.last()).filter(|(rank, _)| rank.is_held);

@@ -24,6 +24,8 @@ pub enum Limit {
     KeyLeases,
     /// `key_interval_ms`.
     KeyInterval,
+    /// A postponement has paused a key.
+    KeyPause,
     /// A key is held by a unique job that has begun.
     UniqueJob,
 }

@@ -8,7 +8,7 @@
 //! | clock | 8 | the latest delivery that the partition has seen | replicas that deliver differently |
 //! | last_isolated | 8, 8 | from version 5 on: the key hash and delivery of the latest isolated lease | as above |
 //! | keys | n × 24 | hash, and the delivery and sequence since which the key waits | as above |
-//! | intervals | n × 24 | hash, and the cluster time and lease time of the key's last lease | a lease too soon after a restart |
+//! | intervals | n × 24 | hash, and the cluster time and lease time of the key's last lease; its top bit marks a pause | a lease too soon after a restart |
 //! | scanned_to | 8 | with either rule, as are the next two: the end of the scan | a message that supersedes none |
 //! | latest | n × 16 | sequence and key hash | as above |
 //! | outdated | n × 16 | a leased message and its successor | a retry beside its successor |
@@ -44,7 +44,9 @@ pub(super) fn put(out: &mut BytesMut, fair: &Stored) {
     }
 
     put_rows(out, &fair.keys, |hash, key| [hash.get(), key.rank.since.0.get(), key.rank.since.1.get()]);
-    put_rows(out, &fair.intervals, |hash, last| [hash.get(), last.cluster.get(), last.lease.get()]);
+    put_rows(out, &fair.intervals, |hash, last| {
+        [hash.get(), last.cluster.get(), last.lease.get() | if last.is_pause { PAUSE_BIT } else { 0 }]
+    });
 
     if fair.rules.supersedes() {
         out.put_u64(fair.latest.scanned_to.get());
@@ -81,7 +83,11 @@ pub(super) fn take(fields: &mut Bytes, version: u8, unchanged: Latest) -> Result
         (KeyHash::new(hash), Key { rank: Rank { since, ..Rank::default() }, ..Key::default() })
     })?;
     let intervals = take_rows(fields, "intervals", |[hash, cluster, lease]| {
-        (KeyHash::new(hash), LastLease { cluster: TopicTime::new(cluster), lease: LeaseTime::new(lease) })
+        let is_pause = lease & PAUSE_BIT != 0;
+        (
+            KeyHash::new(hash),
+            LastLease { cluster: TopicTime::new(cluster), lease: LeaseTime::new(lease & !PAUSE_BIT), is_pause },
+        )
     })?;
 
     let mut latest = if rules.supersedes() { take_latest(fields, unchanged)? } else { Latest::default() };
@@ -145,3 +151,5 @@ fn take_rows<K: Ord + Copy, V: Clone, const N: usize>(
     }
     Ok(rows.into_iter().collect())
 }
+
+const PAUSE_BIT: u64 = 1 << 63;

@@ -5,6 +5,7 @@ use mortarmq_admin_api::Notice;
 use mortarmq_calls::{HEARTBEAT_INTERVAL_MS, Settings};
 use mortarmq_service::{AppDeclaration, Phase, TaskDeclaration};
 use serde::{Deserialize, Serialize};
+use serde_json::{Map, Value};
 use utoipa::ToSchema;
 
 use super::queue::work::TopicError;
@@ -68,7 +69,7 @@ struct DeclaredTask<'a> {
     #[serde(default)]
     #[schema(value_type = Object)]
     settings: Settings,
-    /// Its highest priority, which is fixed when its topic is created. The task is refused if its topic has another.
+    /// Its highest priority. The task is refused if its topic has another, unless that has one partition and no declaration.
     max_priority: Option<u8>,
     /// The schedule named `task`.
     #[serde(borrow)]
@@ -76,6 +77,9 @@ struct DeclaredTask<'a> {
     /// Whether the worker receives from the topic's dead-letter topic.
     #[serde(default)]
     on_dead: bool,
+    /// Up to 8 KiB for producers that lack the task's code. They read it from the topic.
+    #[schema(value_type = Option<Object>)]
+    terms: Option<Map<String, Value>>,
 }
 
 /// The result of a heartbeat.
@@ -131,8 +135,9 @@ pub(crate) async fn declare(node: Context, body: RawBody, Headers(headers): Head
 
 impl DeclaredTask<'_> {
     fn into_declaration(self, body: &Bytes) -> Result<TaskDeclaration, Refusal> {
-        let Self { topic, source, settings, max_priority, schedule, on_dead } = self;
+        let Self { topic, source, settings, max_priority, schedule, on_dead, terms } = self;
         let schedule = schedule.map(|schedule| schedule.into_parts(body)).transpose()?;
-        Ok(TaskDeclaration { topic, source, settings, max_priority, schedule, has_on_dead: on_dead })
+        let terms = terms.map(|terms| Value::Object(terms).to_string()).unwrap_or_default();
+        Ok(TaskDeclaration { topic, source, settings, max_priority, schedule, has_on_dead: on_dead, terms })
     }
 }

@@ -7,11 +7,11 @@ use mortarmq_admin_api::{ScheduleMessage, SchedulePage, ScheduleView};
 use mortarmq_calls::{ErrorCode, ScheduleList, ScheduleSelection, ScheduleStatus, queries};
 use mortarmq_service::{Message, Publish};
 use mortarmq_shard::IdempotencyKey;
-use mortarmq_shard::recurring::{Definition, PER_TOPIC_MAX, RecurringError, Timing};
+use mortarmq_shard::recurring::{Definition, RecurringError, Timing};
 use mortarmq_types::Partition;
 use serde::Deserialize;
 use serde_json::value::RawValue;
-use utoipa::ToSchema;
+use utoipa::{IntoParams, ToSchema};
 
 use super::queue::batch::parse_item;
 use super::queue::options::{check_idempotency_key, publish};
@@ -51,24 +51,33 @@ impl SetSchedule<'_> {
     }
 }
 
+/// The schedules that a list selects.
+#[derive(IntoParams)]
+#[into_params(parameter_in = Query)]
+#[expect(dead_code, reason = "it only describes the parameter")]
+struct Prefix {
+    /// Only those whose names start with this text.
+    prefix: Option<String>,
+}
+
 /// List all schedules
 #[utoipa::path(get, path = "/v1/schedules", tag = "schedules", params(Paging, Encoding, Partial),
     responses((status = 200, description = "One page, of 100 by default.", body = SchedulePage)),
 )]
 pub(crate) async fn list_schedules(node: Context, parameters: Parameters) -> RouteResult {
-    list(&node, None, &parameters).await
+    list(&node, None, "", &parameters).await
 }
 
 /// List a topic's schedules
-#[utoipa::path(get, path = "/v1/topics/{topic}/schedules", tag = "schedules", params(Paging, Encoding),
-    responses((status = 200, description = "All of them, unless a limit is given.", body = SchedulePage)),
+#[utoipa::path(get, path = "/v1/topics/{topic}/schedules", tag = "schedules", params(Prefix, Paging, Encoding),
+    responses((status = 200, description = "One page, of 1000 by default.", body = SchedulePage)),
 )]
 pub(crate) async fn list_topic_schedules(
     node: Context,
     Segments(topic): Segments<String>,
     parameters: Parameters,
 ) -> RouteResult {
-    list(&node, Some(topic), &parameters).await
+    list(&node, Some(topic), &parameters.text("prefix")?.unwrap_or_default(), &parameters).await
 }
 
 /// Describe a schedule
@@ -196,20 +205,23 @@ pub(crate) async fn run_schedule(
     publish(&node, &topic, Publish { messages: vec![message], ..Publish::default() }).await?.into_headers()
 }
 
-async fn list(node: &Context, topic: Option<String>, parameters: &Parameters) -> RouteResult {
+async fn list(node: &Context, topic: Option<String>, prefix: &str, parameters: &Parameters) -> RouteResult {
     let encoding = Encoding::of(parameters)?;
     let paging = Paging::of(parameters)?;
-    let limit = paging.limit.unwrap_or(if topic.is_some() { u64::MAX } else { LIMIT_DEFAULT });
-    let limit = usize::try_from(limit).unwrap_or(usize::MAX).min(PER_TOPIC_MAX);
+    let limit = paging.limit.unwrap_or(if topic.is_some() { LIMIT_MAX } else { LIMIT_DEFAULT });
+    let limit = usize::try_from(limit.min(LIMIT_MAX)).expect("at most LIMIT_MAX");
 
-    let mut selection = ScheduleSelection { topic, limit, ..Default::default() };
+    let start = (topic.clone().unwrap_or_default(), prefix.to_owned());
+    let mut selection = ScheduleSelection { topic, start, limit, ..Default::default() };
     if let Some(token) = paging.page_token.filter(|token| !token.is_empty()) {
         let invalid = || Refusal::parameter("page_token must be the next_page_token of an earlier response");
         let (topic, name) = token.split_once('/').ok_or_else(invalid)?;
-        selection.start = (topic.to_owned(), name.to_owned());
+        selection.start = selection.start.max((topic.to_owned(), name.to_owned()));
     }
 
-    let (mark, list) = survey(node, parameters, queries::Schedules { selection }).await?;
+    let (mark, mut list) = survey(node, parameters, queries::Schedules { selection }).await?;
+    list.schedules.retain(|status| status.stored.name.starts_with(prefix));
+    list.next.take_if(|(_, name)| !name.starts_with(prefix));
     mark.json(&SchedulePage {
         schedules: list.schedules.into_iter().map(|status| view(status, encoding)).collect(),
         next_page_token: list.next.map(|(topic, name)| format!("{topic}/{name}")).unwrap_or_default(),
@@ -269,3 +281,4 @@ fn message(definition: &Definition, encoding: Encoding) -> Option<ScheduleMessag
 }
 
 const LIMIT_DEFAULT: u64 = 100;
+const LIMIT_MAX: u64 = 1000;

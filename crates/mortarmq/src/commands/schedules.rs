@@ -7,7 +7,6 @@ use std::path::PathBuf;
 
 use mortarmq_admin_api::{SchedulePage, ScheduleView};
 use mortarmq_text::units;
-use mortarmq_wire::names::{NameKind, check_name};
 
 pub(crate) use self::spec::Spec;
 use crate::admin::{Admin, AdminArgs, Method, Route};
@@ -183,8 +182,16 @@ fn list(admin: &Admin, topic: Option<&str>) -> Result<Vec<ScheduleView>, Failure
         return fetch_all(admin);
     };
 
-    let route = Route { path: &["v1", "topics", topic, "schedules"], query: &[] };
-    Ok(admin.get_of_topic::<SchedulePage>(topic, route)?.schedules)
+    let (mut all, mut token) = (Vec::new(), String::new());
+    loop {
+        let route = Route { path: &["v1", "topics", topic, "schedules"], query: &[("page_token", &token)] };
+        let page: SchedulePage = admin.get_of_topic(topic, route)?;
+        all.extend(page.schedules);
+        if page.next_page_token.is_empty() {
+            return Ok(all);
+        }
+        token = page.next_page_token;
+    }
 }
 
 /// Returns the schedules that the broker has restarted. It leaves those that are blocked for another reason.
@@ -203,9 +210,9 @@ pub(crate) fn fetch_all(admin: &Admin) -> Result<Vec<ScheduleView>, Failure> {
     admin.all_pages(&["v1", "schedules"], |page: SchedulePage| (page.schedules, page.next_page_token))
 }
 
-/// Checks a schedule's name, which follows the rules for groups.
+/// Checks a schedule's name.
 pub(crate) fn parse_name(name: &str) -> Result<String, String> {
-    check_name(NameKind::Group, name.as_bytes()).map_err(|rule| rule.to_string().replacen("group", "schedule", 1))?;
+    mortarmq_server::check_schedule_name(name).map_err(|rule| rule.to_string())?;
     Ok(name.to_owned())
 }
 

@@ -7,7 +7,8 @@ use mortarmq_calendar::Occurrences;
 use mortarmq_calls::refusal::{failure, unknown};
 use mortarmq_calls::{Failure, QueryResponse, ScheduleChange, ScheduleList, ScheduleSelection, ScheduleStatus};
 use mortarmq_shard::command::{Editor, Overdue, RecurringAction, RecurringCommand};
-use mortarmq_shard::recurring::{Definition, Recurring, RecurringError, TOPIC_BYTES_MAX};
+use mortarmq_shard::declaration::TASK_SCHEDULE;
+use mortarmq_shard::recurring::{Definition, Recurring, RecurringError};
 use mortarmq_shard::{Command, Outcome, Refusal, Topic};
 use mortarmq_types::{TopicIncarnation, WallTime};
 use mortarmq_wire::ErrorCode;
@@ -38,31 +39,32 @@ impl Publisher {
 
     pub(crate) fn list_schedules(&self, base: &Base, selection: &ScheduleSelection) -> ScheduleList {
         let state = base.state();
-        let start = selection.start.clone().max((selection.topic.clone().unwrap_or_default(), String::new()));
+        let mut start = selection.start.clone().max((selection.topic.clone().unwrap_or_default(), String::new()));
 
         let mut list = ScheduleList::default();
         let mut bytes = 0;
-        for stored in state.recurring.starting_at(start) {
-            if selection.topic.as_ref().is_some_and(|only| *only != stored.topic) {
-                break;
-            }
+        // A topic at a time, so that a hidden one costs a single step.
+        while let Some(first) = state.recurring.starting_at(start.clone()).next()
+            && selection.topic.as_ref().is_none_or(|only| *only == first.topic)
+        {
+            let (id, topic) = state.topic_by_name(&first.topic).expect("recurring invariant 1");
+            let is_visible = selection.visible.as_ref().is_none_or(|visible| visible.contains(&id));
+            let of_topic = state.recurring.starting_at(start).take_while(|it| is_visible && it.topic == topic.name);
 
-            let (id, topic) = state.topic_by_name(&stored.topic).expect("recurring invariant 1");
-            let is_hidden = selection.visible.as_ref().is_some_and(|visible| !visible.contains(&id));
-            if is_hidden || (selection.only_unvalidated && stored.is_validated(topic)) {
-                continue;
+            for stored in of_topic.filter(|stored| !(selection.only_unvalidated && stored.is_validated(topic))) {
+                if list.schedules.len() >= selection.limit || bytes > PAGE_BYTES_MAX {
+                    list.next = Some((stored.topic.clone(), stored.name.clone()));
+                    return list;
+                }
+                bytes += stored.definition.bytes();
+                list.schedules.push(self.schedule_status(base, stored));
             }
-
-            if list.schedules.len() >= selection.limit || bytes > TOPIC_BYTES_MAX {
-                list.next = Some((stored.topic.clone(), stored.name.clone()));
-                break;
-            }
-            bytes += stored.definition.bytes();
-            list.schedules.push(self.schedule_status(base, stored));
+            start = (format!("{}\0", topic.name), String::new());
         }
         list
     }
 
+    /// Each row becomes a series of the metrics. So a topic with many schedules has rows only for its task's own and a few blocked ones.
     pub(crate) fn schedule_stats(&self, base: &Base, topic: &str) -> Vec<ScheduleStats> {
         let row = |stored: &Arc<Recurring>| ScheduleStats {
             name: stored.name.clone(),
@@ -70,7 +72,15 @@ impl Publisher {
             missed: stored.missed,
             blocked: self.blocked_reason(base, stored),
         };
-        base.state().recurring.of_topic(topic).map(row).collect()
+        let all = &base.state().recurring;
+        let [of_topic, of_app] = all.usages.around(topic);
+        if of_topic.count <= TOPIC_ROWS_MAX && of_app.count <= APP_ROWS_MAX {
+            return all.of_topic(topic).map(row).collect();
+        }
+
+        let due = all.due(base.wall).filter(|stored| stored.topic == topic && stored.name != TASK_SCHEDULE);
+        let blocked = due.take(BLOCKED_ROWS_MAX).map(row).filter(|row| row.blocked.is_some());
+        all.get(topic, TASK_SCHEDULE).map(row).into_iter().chain(blocked).collect()
     }
 
     fn schedule_status(&self, base: &Base, stored: &Arc<Recurring>) -> ScheduleStatus {
@@ -195,5 +205,9 @@ fn first_after(definition: &Definition, start: WallTime) -> Result<WallTime, Fai
     first_ms.map(WallTime::new).map_err(|error| Failure::new(ErrorCode::MalformedPayload, error.to_string()))
 }
 
+const PAGE_BYTES_MAX: usize = 4 << 20;
+const TOPIC_ROWS_MAX: usize = 1000;
+const APP_ROWS_MAX: usize = 10_000;
+const BLOCKED_ROWS_MAX: usize = 10;
 /// Counting takes a step per day, on the event loop.
 const OVERDUE_DAYS_MAX: usize = 4096;

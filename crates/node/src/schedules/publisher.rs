@@ -1,7 +1,8 @@
 //! The background task that publishes the messages of due schedules.
 //!
 //! All progress is in the replicated state, and apply rejects a command for an occurrence that has its message. So nothing here waits
-//! for an outcome: a schedule that is still due after a while is tried again.
+//! for an outcome: a schedule that is still due after a while is tried again. A pass visits all due schedules, in as many
+//! bounded scans as that takes.
 
 use std::collections::BTreeMap;
 
@@ -22,8 +23,17 @@ use crate::write::waiter::WaiterKind;
 #[derive(Debug, Default)]
 pub(crate) struct Publisher {
     next_scan_at: MonotonicTime,
+    /// The next schedule of the current pass, and the time at which that began. Those that have become due since wait for the next.
+    cursor: Option<(Turn, WallTime)>,
+    current: Pass,
+    /// The last complete pass, without the attempts that the current one has taken over.
+    previous: Pass,
+}
+
+#[derive(Debug, Default)]
+struct Pass {
     attempts: BTreeMap<Turn, Attempt>,
-    /// The messages of the last scan that wait for room in a queue.
+    /// The messages that wait for room in a queue.
     wanted_room: BTreeMap<TopicIncarnation, Volume>,
 }
 
@@ -46,34 +56,36 @@ struct Budget {
 
 impl Publisher {
     pub(super) fn error(&self, turn: Turn) -> Option<String> {
-        self.attempts.get(&turn)?.error.clone()
+        self.current.attempts.get(&turn).or_else(|| self.previous.attempts.get(&turn))?.error.clone()
     }
 
     /// The messages that wait for room in a queue.
     pub(crate) fn wanted_room(&self, state: &State) -> impl Iterator<Item = (TopicIncarnation, Volume)> {
-        self.wanted_room.iter().filter(|_| !state.recurring.is_empty()).map(|(topic, volume)| (*topic, *volume))
+        self.previous
+            .wanted_room
+            .iter()
+            .filter(|_| !state.recurring.is_empty())
+            .map(|(topic, volume)| (*topic, *volume))
     }
 
     fn scan(&mut self, state: &State, now: Now) -> Vec<Command> {
         self.next_scan_at = now.monotonic.after_ms(TICK_MS / 2);
 
-        // Many blocked schedules would otherwise be copied on every tick.
-        let is_unchanged = state.recurring.due(now.wall).map(|stored| &stored.turn).eq(self.attempts.keys());
-        if is_unchanged && self.attempts.values().all(|attempt| now.monotonic < attempt.not_before) {
-            return Vec::new();
-        }
-
-        let mut earlier = std::mem::take(&mut self.attempts);
+        let (first, began) = self.cursor.take().unwrap_or((Turn::default(), now.wall));
         let mut budget = Budget { steps: SCAN_STEPS, bytes: SCAN_BYTES };
         let mut commands = Vec::new();
-        self.wanted_room.clear();
-        for stored in state.recurring.due(now.wall) {
+        for (visits, stored) in state.recurring.due_from(first, began.min(now.wall)).enumerate() {
+            if visits == SCAN_VISITS || budget.steps == 0 || budget.bytes == 0 {
+                self.cursor = Some((stored.turn, began));
+                return commands;
+            }
+
             // A count that is ahead of the clock starts again: the clock was set back.
-            let resumed = earlier.remove(&stored.turn).filter(|attempt| attempt.passed.last_ms <= now.wall.get());
+            let resumed = self.previous.attempts.remove(&stored.turn).filter(|it| it.passed.last_ms <= now.wall.get());
             let passed = Occurrences::starting_at(stored.turn.at.get());
             let mut attempt = resumed.unwrap_or(Attempt { passed, not_before: now.monotonic, error: None, full: None });
 
-            if attempt.not_before <= now.monotonic && budget.steps > 0 && budget.bytes > 0 {
+            if attempt.not_before <= now.monotonic {
                 attempt.not_before = now.monotonic.after_ms(RETRY_MS);
                 mutant!(OccurrenceRepeated, attempt.not_before = now.monotonic);
                 match attempt.advance(state, stored, now, &mut budget) {
@@ -82,11 +94,13 @@ impl Publisher {
                 }
             }
             if let Some((topic, volume)) = attempt.full {
-                let wanted = self.wanted_room.entry(topic).or_default();
+                let wanted = self.current.wanted_room.entry(topic).or_default();
                 *wanted = wanted.plus(volume);
             }
-            self.attempts.insert(stored.turn, attempt);
+            self.current.attempts.insert(stored.turn, attempt);
         }
+
+        self.previous = std::mem::take(&mut self.current);
         commands
     }
 
@@ -177,6 +191,8 @@ fn fault(state: &State, stored: &Recurring) -> Option<String> {
     stored.definition.check_target(topic).err().map(|refusal| refusal.to_string())
 }
 
+/// The schedules that one scan visits.
+const SCAN_VISITS: usize = 1024;
 /// The calendar steps of one scan. A schedule that is on time takes one, and a late one takes one per day.
 const SCAN_STEPS: usize = 1024;
 /// One schedule's share of them.

@@ -54,6 +54,8 @@ pub enum WaitReason {
     NotPolling,
     /// A key has as many leases as the setting of this name allows.
     MaxLeasesPerKey,
+    /// A job has paused its key.
+    KeyPaused,
     /// A key has had a lease within `key_interval_ms`.
     KeyInterval,
     /// A unique job that has begun holds its key until it ends.
@@ -107,9 +109,11 @@ impl Wait {
             Limit::AckedAhead => WaitReason::MaxAckedAhead,
             Limit::KeyLeases => WaitReason::MaxLeasesPerKey,
             Limit::KeyInterval => WaitReason::KeyInterval,
+            Limit::KeyPause => WaitReason::KeyPaused,
             Limit::UniqueJob => WaitReason::UniqueJob,
         };
-        Self { reason, partition, seq: reached.blocker, limit: Some(reached.value), member: None }
+        let limit = if matches!(reason, WaitReason::KeyPaused) { None } else { Some(reached.value) };
+        Self { reason, partition, seq: reached.blocker, limit, member: None }
     }
 }
 

@@ -114,7 +114,7 @@ impl Awaited {
         };
 
         let deliveries = &group.partitions[number];
-        if wait.reason == WaitReason::KeyInterval
+        if matches!(wait.reason, WaitReason::KeyInterval | WaitReason::KeyPaused)
             && let Some(end) = deliveries.lease_of(seq).and_then(|entry| deliveries.interval_end(entry.key_hash, now))
         {
             return timed(" can be leased in ", end.max(now.cluster));
@@ -172,6 +172,7 @@ fn summary(wait: &Wait) -> String {
         WaitReason::NoCredit => "no consumer has enough credit for the next message".into(),
         WaitReason::NotPolling => "the consumers are not asking for more messages".into(),
         WaitReason::MaxLeasesPerKey => limit("the leased messages of one key"),
+        WaitReason::KeyPaused => "a job has paused its key".into(),
         WaitReason::KeyInterval => format!("a key has had a lease in the last {} ms", wait.limit.unwrap_or_default()),
         WaitReason::UniqueJob => "a unique job of the same key has begun, and must end first".into(),
         WaitReason::KeyOrder => "another message of the same key must be settled first".into(),
@@ -208,6 +209,7 @@ fn remedy(wait: &Wait, topic: &str, group: &str) -> Option<String> {
         WaitReason::MaxLeases => set("settle messages, or remove the limit", "max_leases=0"),
         WaitReason::MaxInFlight => set("settle messages, or remove the limit", "max_in_flight=0"),
         WaitReason::MaxLeasesPerKey => set("settle that message, or remove the limit", "max_leases_per_key=0"),
+        WaitReason::KeyPaused => format!("wait, or resume all keys: {}", group_command("resume", topic, group)),
         WaitReason::KeyInterval => set("wait, or remove the limit", "key_interval_ms=0"),
         WaitReason::Priority => "add consumers, or cancel the message and publish it with a higher priority".into(),
         WaitReason::NoConsumer => "start a consumer".into(),

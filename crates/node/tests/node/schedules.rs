@@ -5,7 +5,7 @@ use mortarmq_node::{
     ScheduleSelection,
 };
 use mortarmq_shard::command::Editor;
-use mortarmq_shard::recurring::{Definition, PER_TOPIC_MAX, Timing};
+use mortarmq_shard::recurring::{Definition, Timing};
 use mortarmq_storage::MemoryDisk;
 use mortarmq_types::{Partition, Seq, TopicIncarnation, WallTime};
 
@@ -225,16 +225,12 @@ fn delay_child_waits_for_detach() {
 
 #[test]
 #[ignore = "slow"]
-fn limit_per_topic() {
+fn more_schedules_than_one_scan_visits_publish_once() {
     let mut node = Scheduled::new(RigOptions::DEFAULT, EVERY_SECOND);
-    for number in 1..PER_TOPIC_MAX {
-        node.set(&number.to_string(), EVERY_SECOND).unwrap();
+    for number in 1..2500 {
+        node.set(&format!("user {number}"), EVERY_SECOND).unwrap();
     }
 
-    let failure = node.set("another", EVERY_SECOND).unwrap_err();
-    assert!(failure.code == ErrorCode::QuotaExceeded && failure.message.contains("1000 schedules per topic"));
-    node.set("tick", cron("* * * * * *")).unwrap();
-
-    node.rig.advance(1000).unwrap();
-    assert_eq!(node.messages(), [(1, 0); PER_TOPIC_MAX]);
+    node.set_clock(1);
+    assert_eq!(node.messages(), [(1, 0); 2500]);
 }

@@ -13,11 +13,11 @@ use mortarmq_calls::{
     AdminOperation, DeclareTask, Declared, DeclarerRights, Failure, HeartbeatReply, NewDeclaration, ServedTask,
     Settings, WorkerHeartbeat,
 };
-use mortarmq_shard::Catalog;
 use mortarmq_shard::command::Editor;
 use mortarmq_shard::declaration::{Declaration, TASK_SCHEDULE};
 use mortarmq_shard::names::check_name;
 use mortarmq_shard::recurring::Timing;
+use mortarmq_shard::{Catalog, Rule};
 use mortarmq_types::{ShardId, TopicIncarnation};
 use mortarmq_wire::ErrorCode;
 
@@ -78,6 +78,8 @@ pub struct TaskDeclaration {
     pub schedule: Option<(Timing, Message)>,
     /// Whether the worker handles its dead jobs.
     pub has_on_dead: bool,
+    /// See [`Declaration::terms`].
+    pub terms: String,
 }
 
 /// The result of a heartbeat.
@@ -142,6 +144,8 @@ impl AppDeclaration<'_> {
             format!("worker must have 1 to {WORKER_BYTES_MAX} bytes, and no control character")
         } else if !sources.all(|source| is_line(source, SOURCE_BYTES_MAX)) {
             format!("a source or origin must have at most {SOURCE_BYTES_MAX} bytes, and no control character")
+        } else if self.tasks.iter().any(|task| task.terms.len() > TERMS_BYTES_MAX) {
+            format!("the terms of a task must have at most {TERMS_BYTES_MAX} bytes")
         } else if topics.is_empty() || topics.len() < self.tasks.len() {
             "tasks must name at least one topic, and each only once, whatever its case".to_owned()
         } else if self.skips_schedules && self.tasks.iter().any(|task| task.schedule.is_some()) {
@@ -159,11 +163,10 @@ impl Round<'_> {
         let uncreated: BTreeSet<_> = errors.iter().map(|(topic, _)| topic.clone()).collect();
         for task in self.app.tasks.iter().filter(|task| !uncreated.contains(&task.topic)) {
             let found = self.topics.find(self.caller, &task.topic);
-            let found = found.and_then(|found| self.app.check_topic(task, self.catalog()).map(|()| found));
-            match found.and_then(|found| Ok((found, self.new_declaration(task)?))) {
-                Ok(((shard, topic), declaration)) => {
-                    let request =
-                        DeclareTask { is_starting: self.app.phase == Phase::Start, ..self.request(&task.topic) };
+            match found.and_then(|found| Ok((found, self.check_topic(task)?, self.new_declaration(task)?))) {
+                Ok(((shard, topic), max_priority, declaration)) => {
+                    let is_starting = self.app.phase == Phase::Start;
+                    let request = DeclareTask { is_starting, max_priority, ..self.request(&task.topic) };
                     parts.entry(shard).or_default().add(topic, request, declaration);
                 }
                 Err(failure) => errors.push((task.topic.clone(), failure)),
@@ -264,7 +267,9 @@ impl Round<'_> {
             None => None,
         };
         let (source, settings) = (Declaration::source_in(self.app.origin, &task.source), task.settings.clone());
-        Ok(NewDeclaration { source, settings, schedule, has_on_dead: task.has_on_dead })
+        // They change the declaration's id, so the first heartbeat after an upgrade stores them.
+        let terms = if self.queue.has(Rule::TasksStateTerms) { task.terms.clone() } else { String::new() };
+        Ok(NewDeclaration { source, settings, schedule, has_on_dead: task.has_on_dead, terms })
     }
 
     /// A request without a declaration.
@@ -308,6 +313,7 @@ impl Part {
 
 const WORKER_BYTES_MAX: usize = 64;
 const SOURCE_BYTES_MAX: usize = 200;
+const TERMS_BYTES_MAX: usize = 8192;
 /// The changes of one request that share a commit.
 const DECLARES_AT_ONCE: usize = 64;
 const TRIES_MAX: u32 = 5;

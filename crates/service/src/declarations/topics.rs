@@ -2,11 +2,12 @@
 
 use futures_util::{StreamExt as _, stream};
 use mortarmq_admin_api::{Notice, NoticeLevel, topic_argument};
+use mortarmq_calls::refusal::other_priorities;
 use mortarmq_calls::{Failure, Settings};
-use mortarmq_shard::{Catalog, Setting};
+use mortarmq_shard::{Rule, Setting};
 use mortarmq_wire::ErrorCode;
 
-use super::{AppDeclaration, AppDeclared, DECLARES_AT_ONCE, Phase, TaskDeclaration};
+use super::{AppDeclaration, AppDeclared, DECLARES_AT_ONCE, Phase, Round, TaskDeclaration};
 use crate::access::Action;
 use crate::access::login::Caller;
 use crate::queue::Queue;
@@ -63,26 +64,27 @@ impl Queue {
     }
 }
 
-impl AppDeclaration<'_> {
-    /// Compares what is fixed at the creation of a topic. A stop must get through in any case.
-    pub(super) fn check_topic(&self, task: &TaskDeclaration, catalog: &Catalog) -> Result<(), Failure> {
-        let Some(listing) = catalog.topic(&task.topic).filter(|_| self.phase != Phase::Stop) else { return Ok(()) };
+impl Round<'_> {
+    /// Compares what is fixed at the creation of a topic, and returns the `max_priority` that the leader may still be able to add.
+    /// A stop must get through in any case.
+    pub(super) fn check_topic(&self, task: &TaskDeclaration) -> Result<Option<u8>, Failure> {
+        let listing = self.catalog().topic(&task.topic).filter(|_| self.app.phase != Phase::Stop);
+        let Some(listing) = listing else { return Ok(None) };
         let (name, actual) = (&task.topic, listing.max_priority);
 
-        let text = if self.creates_topics && !listing.is_task {
-            format!(
+        if self.app.creates_topics && !listing.is_task {
+            let text = format!(
                 "the topic {name} has another preset than {PRESET}, so it belongs to no task: give the task another name, or delete \
                  the topic"
-            )
-        } else if let Some(wanted) = task.max_priority.filter(|wanted| *wanted != actual) {
-            format!(
-                "the topic {name} exists with max_priority={actual}, not {wanted}, which is fixed at creation: change the option, or \
-                 give the task another name"
-            )
-        } else {
-            return Ok(());
-        };
-        Err(Failure::new(ErrorCode::TopicExistsMismatch, text))
+            );
+            return Err(Failure::new(ErrorCode::TopicExistsMismatch, text));
+        }
+        match task.max_priority.filter(|wanted| *wanted != actual) {
+            Some(wanted) if actual != 0 || !self.queue.has(Rule::TasksStateTerms) => {
+                Err(other_priorities(name, actual, wanted))
+            }
+            missing => Ok(missing),
+        }
     }
 }
 

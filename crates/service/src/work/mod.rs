@@ -11,6 +11,7 @@ use std::time::Duration;
 use futures_util::future::{OptionFuture, join_all};
 use mortarmq_calls::refusal::unknown;
 use mortarmq_calls::{AdminOperation, Failure, Receipt, Settlement, Worker};
+use mortarmq_shard::Rule;
 use mortarmq_shard::SettleKind;
 use mortarmq_shard::dead_letter::worker_group;
 use mortarmq_wire::{ErrorCode, Outcome};
@@ -174,6 +175,10 @@ impl Queue {
         topic: &str,
         items: &[(Receipt, SettleKind)],
     ) -> Result<Vec<Result<Settlement, Failure>>, Failure> {
+        if items.iter().any(|(_, kind)| matches!(kind, SettleKind::PostponeKey { .. })) {
+            self.require(Rule::KeysPause)?;
+        }
+
         let group = work.group_in(topic);
         let refusal = match self.settle_as(caller, Some(work.worker), topic, group, items).await {
             Ok((_, settlements)) => return Ok(settlements.into_iter().map(Ok).collect()),

@@ -6,9 +6,9 @@
 use super::publish;
 use crate::command::{Editor, Occurrence, Overdue, RecurringAction, RecurringCommand};
 use crate::effect::Effect;
-use crate::names::check_name;
+use crate::names;
 use crate::outcome::{Outcome, Published, Refusal};
-use crate::recurring::{LastMessage, Recurring, RecurringError, Turn, Validation};
+use crate::recurring::{self, LastMessage, Recurring, RecurringError, Turn, Validation};
 use crate::rule::Rule;
 use crate::state::State;
 use mortarmq_types::mutant;
@@ -31,7 +31,11 @@ pub(super) fn apply(
             | RecurringAction::Retime { editor, definition, schema_version, first_at, .. },
             stored,
         ) => {
-            check_name(&name).map_err(Refusal::Name)?;
+            if state.has(Rule::SchedulesPerApp) {
+                recurring::check_name(&name)?;
+            } else {
+                names::check_name(&name).map_err(Refusal::Name)?;
+            }
             definition.check_target(topic)?;
             if schema_version != topic.schema_version {
                 return Err(Refusal::SchemaVersion { found: schema_version, current: topic.schema_version });

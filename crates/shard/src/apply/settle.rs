@@ -1,7 +1,7 @@
 //! `Settle`: acks, nacks, dead-letters, releases, postpones or extends deliveries, or saves values under them, each identified by its delivery id (P6, wire rule 3).
 
 use super::record::{Happened, record};
-use super::{change_job, ends, parents, signals};
+use super::{change_job, ends, parents, set_paused, signals};
 use crate::command::{ITEMS_MAX, Settle, SettleItem, SettleKind};
 use crate::effect::Effect;
 use crate::ledger::{LedgerKind, SaveEvent};
@@ -24,6 +24,9 @@ pub(super) fn apply_with_ack(state: &mut State, settle: Settle, ack: Action, eff
     let count = settle.items.iter().map(|item| item.count as usize).sum();
     let (mut codes, mut ended) = (Vec::with_capacity(count), Vec::with_capacity(count.min(ITEMS_MAX)));
     for item in &settle.items {
+        if let SettleKind::PostponeKey { delay_ms: delay_ms @ 1.. } = item.kind {
+            set_paused::pause_keys(state, settle.group, item, delay_ms, effects);
+        }
         apply_item(state, settle.group, item, ack, &mut codes, &mut ended, effects);
     }
     Outcome::Settled(codes)
@@ -130,7 +133,9 @@ fn delay_of(state: &mut State, id: GroupId, item: &SettleItem) -> Delay {
         {
             change_job::delay(state, 1)
         }
-        SettleKind::Postpone { delay_ms: ms @ 1.. } => change_job::delay(state, ms),
+        SettleKind::Postpone { delay_ms: ms @ 1.. } | SettleKind::PostponeKey { delay_ms: ms @ 1.. } => {
+            change_job::delay(state, ms)
+        }
         SettleKind::Await { delay_ms: ms @ 1.., ref jobs, .. } => {
             change_job::delay(state, parents::delay_of_wait(state, id, ms, jobs))
         }
@@ -208,10 +213,13 @@ fn action(kind: &SettleKind, ack: Action, is_dead_letter: bool, delay: Delay) ->
         // A message of a dead-letter topic is not dead-lettered again: it is nacked and redelivered.
         SettleKind::DeadLetter { .. } if is_dead_letter => Action::Nack { delay_ms: 0 },
         SettleKind::DeadLetter { .. } => Action::DeadLetter,
-        SettleKind::Release | SettleKind::Postpone { delay_ms: 0 } | SettleKind::Await { delay_ms: 0, .. } => {
-            Action::Release
+        SettleKind::Release
+        | SettleKind::Postpone { delay_ms: 0 }
+        | SettleKind::PostponeKey { delay_ms: 0 }
+        | SettleKind::Await { delay_ms: 0, .. } => Action::Release,
+        SettleKind::Postpone { .. } | SettleKind::PostponeKey { .. } | SettleKind::Await { .. } => {
+            Action::Postpone(delay)
         }
-        SettleKind::Postpone { .. } | SettleKind::Await { .. } => Action::Postpone(delay),
         SettleKind::Extend | SettleKind::ExtendFor { .. } | SettleKind::Save { .. } | SettleKind::Start(_) => {
             Action::Extend
         }

@@ -29,6 +29,7 @@ mod placement;
 mod pulls;
 mod redrive;
 mod routes;
+mod schedules;
 mod takes;
 mod turns;
 

@@ -1,6 +1,6 @@
 //! The command that stores the [declarations](crate::declaration) of a topic, and their encoding.
 
-use bytes::{Bytes, BytesMut};
+use bytes::{BufMut, Bytes, BytesMut};
 use mortarmq_types::TopicIncarnation;
 
 use super::RecurringAction;
@@ -23,7 +23,34 @@ pub struct Declare {
 }
 
 fields!(Declare { topic, replaces, declarations, settings, schedule });
-fields!(Declaration { id, app, source, settings, schedule, schema_version, has_on_dead });
+
+/// Its last fields share a byte: bit 0 is `has_on_dead`, and bit 1 says that the terms follow.
+impl Field for Declaration {
+    fn write(&self, out: &mut BytesMut) {
+        let Self { id, app, source, settings, schedule, schema_version, has_on_dead, terms } = self;
+        id.write(out);
+        app.write(out);
+        source.write(out);
+        settings.write(out);
+        schedule.write(out);
+        schema_version.write(out);
+        out.put_u8(u8::from(*has_on_dead) | u8::from(!terms.is_empty()) << 1);
+        if !terms.is_empty() {
+            terms.write(out);
+        }
+    }
+
+    fn read(fields: &mut Fields, _: &'static str) -> Result<Self, CommandError> {
+        let (id, app, source) = (fields.read("id")?, fields.read("app")?, fields.read("source")?);
+        let (settings, schedule) = (fields.read("settings")?, fields.read("schedule")?);
+        let (schema_version, flags) = (fields.read("schema_version")?, fields.u8()?);
+        let terms = if flags & 2 == 0 { String::new() } else { fields.read("terms")? };
+        if flags >> 1 != u8::from(!terms.is_empty()) {
+            return Err(CommandError::Field { field: "flags", found: flags.into() });
+        }
+        Ok(Self { id, app, source, settings, schedule, schema_version, has_on_dead: flags & 1 != 0, terms })
+    }
+}
 
 impl Field for Declarations {
     fn write(&self, out: &mut BytesMut) {
@@ -90,6 +117,16 @@ mod tests {
         assert_eq!(bytes, golden);
         assert!((0..bytes.len()).all(|end| codec::decode(bytes.slice(..end)).is_err()));
         assert_eq!(codec::decode(bytes), Ok(command));
+    }
+
+    #[test]
+    fn terms_follow_the_flags() {
+        let declaration = Declaration { terms: "{}".into(), has_on_dead: true, ..Default::default() };
+        let declarations = Declarations(vec![declaration]);
+        let bytes = declarations.encode().freeze();
+
+        assert!(bytes.ends_with(b"\x03\0\x02{}"));
+        assert_eq!(Declarations::decode(bytes), Ok(declarations));
     }
 
     #[test]

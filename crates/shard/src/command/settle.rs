@@ -104,6 +104,11 @@ pub enum SettleKind {
         /// Whether any signal also ends the delay, even one that has arrived during the lease. Without jobs, nothing else then does.
         on_signal: bool,
     },
+    /// As [`Self::Postpone`], and in a fair group no message with its key is leased during the delay. Needs apply version 6.
+    PostponeKey {
+        /// The delay of the message, and the length of the pause.
+        delay_ms: u64,
+    },
 }
 
 impl SettleKind {
@@ -157,7 +162,7 @@ impl SettleKind {
     #[must_use]
     pub fn apply_version(&self) -> u32 {
         match self {
-            Self::Save { is_advanced: true, .. } | Self::Start(_) | Self::Await { .. } => 6,
+            Self::Save { is_advanced: true, .. } | Self::Start(_) | Self::Await { .. } | Self::PostponeKey { .. } => 6,
             Self::Save { values, .. } if values.iter().any(|detail| SaveEvent::is_of_version_6(detail)) => 6,
             Self::Save { .. } => 5,
             Self::AckWith { result } if result.len() > JobResult::SHORT_BYTES_MAX => 5,
@@ -214,6 +219,10 @@ impl Field for Settle {
                 }
                 SettleKind::Postpone { delay_ms } => {
                     out.put_u8(11);
+                    out.put_u64(*delay_ms);
+                }
+                SettleKind::PostponeKey { delay_ms } => {
+                    out.put_u8(19);
                     out.put_u64(*delay_ms);
                 }
                 SettleKind::Start(step) => {
@@ -280,6 +289,7 @@ impl Field for Settle {
                         jobs: fields.read::<Vec<_>>("jobs")?.into(),
                         on_signal: kind == 18,
                     },
+                    19 => SettleKind::PostponeKey { delay_ms: fields.u64()? },
                     found => return Err(CommandError::Field { field: "kind", found: u64::from(found) }),
                 },
             };
@@ -307,6 +317,7 @@ mod tests {
             &[b"\x0d\0\x01\0\0", long.as_bytes()].concat(),
             5,
         );
+        assert_encoding(SettleKind::PostponeKey { delay_ms: 5 }, b"\x13\0\0\0\0\0\0\0\x05", 6);
         assert_encoding(save(false), b"\x0e\0\x01\0\0\0\x051 a\n2", 5);
         assert_encoding(save(true), b"\x0f\0\x01\0\0\0\x051 a\n2", 6);
         let drop = SettleKind::Save { values: vec!["drop 1 a\n".to_owned()], is_advanced: false };

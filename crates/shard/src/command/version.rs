@@ -27,6 +27,8 @@ impl Command {
             6
         } else if let Self::Deliver(Deliver { grant: Grant::Take(Take { style: LeaseStyle::Heads, .. }), .. }) = self {
             6
+        } else if self.has_settings_of_version_6() {
+            6
         } else if self.has_fields_of_version_5() {
             5
         } else if self.has_fields_of_version_4() {
@@ -46,6 +48,20 @@ impl Command {
             Self::PublishBatch(batch) => batch.records.iter().any(PublishRecord::is_of_version_2),
             Self::Deliver(Deliver { grant, .. }) => matches!(grant, Grant::Take(_)),
             Self::JoinGroup(join) => join.settings.is_exclusive(),
+            _ => false,
+        }
+    }
+
+    fn has_settings_of_version_6(&self) -> bool {
+        match self {
+            Self::CreateTopic(CreateTopic { settings, .. })
+            | Self::ChangeTopic(ChangeTopic { settings, .. })
+            | Self::CreateQueue(CreateQueue { settings, .. })
+            | Self::ChangeQueue(ChangeQueue { settings, .. }) => settings.is_of_version_6(),
+            Self::Declare(declare) => {
+                declare.settings.is_of_version_6()
+                    || declare.declarations.0.iter().any(|it| !it.terms.is_empty() || it.settings.is_of_version_6())
+            }
             _ => false,
         }
     }
@@ -116,6 +132,10 @@ impl SettingsPatch {
     /// Whether the patch unsets a setting, or names one that older apply versions lack.
     fn is_of_version_3(&self) -> bool {
         self.values.iter().any(|(setting, value)| setting.apply_version() >= 3 || *value == UNSET)
+    }
+
+    fn is_of_version_6(&self) -> bool {
+        self.values.iter().any(|(setting, _)| setting.apply_version() >= 6)
     }
 
     /// Whether the patch has a value that needs apply version 4.

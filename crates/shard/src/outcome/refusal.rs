@@ -132,6 +132,9 @@ pub enum Refusal {
     /// A declaration is based on others than the topic's current ones.
     #[error("another worker declared the task at the same time; nothing was changed")]
     DeclarationsChanged,
+    /// A declaration would add priorities while a key is paused.
+    #[error("the topic gains its priorities once no key is paused; nothing was changed")]
+    KeysPaused,
     /// A change of the node table is based on a version that is not the current one.
     #[error("another request changed the cluster's nodes at the same time; nothing was changed")]
     NodeTableVersion,

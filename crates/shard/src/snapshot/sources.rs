@@ -9,7 +9,7 @@
 //! | groups | n × 23 | lists, by ascending id | a group that disagrees with its topic |
 //!
 //! Bits 0 and 1 of the flags are the preset. Bit 2 says that the partitions are priorities, and bit 3 that queue settings follow:
-//! for each of [`Setting::OF_QUEUE`] its value (8; all ones if unset), and then its text if it has one. Bit 4 says that the topic
+//! for each of [`Setting::OF_QUEUE`] that the version has, its value (8; all ones if unset), and then its text if it has one. Bit 4 says that the topic
 //! has stored a message with a TTL. From version 4 on, bit 5 says that its creator named the preset, bit 6 that one of its groups has had a consumer,
 //! and bit 7 that it may have stored a message with a key.
 
@@ -25,7 +25,9 @@ use crate::state::State;
 
 pub(super) fn put(out: &mut BytesMut, snapshot: &StateSnapshot) {
     let version = snapshot.head.defaults.as_ref().map_or(0, |defaults| defaults.apply_version);
-    let put_list = |out: &mut BytesMut, values: &Values| out.extend(listed(version).map(|it| values.source(it) as u8));
+    let put_list = |out: &mut BytesMut, values: &Values| {
+        out.extend(listed(Setting::ALL, version).map(|it| values.source(it) as u8))
+    };
 
     if let Some(defaults) = &snapshot.head.defaults {
         put_list(out, &defaults.settings.values);
@@ -40,7 +42,7 @@ pub(super) fn put(out: &mut BytesMut, snapshot: &StateSnapshot) {
         out.put_u8(topic.settings.preset() as u8 | priorities | queue | ttl | named | read | keys);
         put_list(out, &topic.settings.values);
         if let Some(queue) = &topic.settings.queue {
-            put_queue(out, queue);
+            put_queue(out, queue, version);
         }
     }
     for (_, saved) in &snapshot.groups {
@@ -88,7 +90,7 @@ pub(super) fn take(body: &mut Body, state: &mut State) -> Result<(), SnapshotErr
         Arc::make_mut(&mut state.catalog).list(topic.name.clone(), Listing { max_priority, is_task, ..listing });
 
         if flags & FLAG_QUEUE != 0 {
-            let queue = take_queue(body)?;
+            let queue = take_queue(body, version)?;
             if queue.values.is_empty() || topic.holds_dead_letters() {
                 return Err(body.wrong("flags", flags.into()));
             }
@@ -111,9 +113,9 @@ pub(super) fn take(body: &mut Body, state: &mut State) -> Result<(), SnapshotErr
     Ok(())
 }
 
-/// The settings in a list.
-fn listed(apply_version: u32) -> impl Iterator<Item = Setting> {
-    Setting::ALL.iter().copied().filter(move |setting| setting.apply_version() <= apply_version.max(3))
+/// Those of the settings that a snapshot of an apply version has.
+fn listed(settings: &[Setting], apply_version: u32) -> impl Iterator<Item = Setting> {
+    settings.iter().copied().filter(move |setting| setting.apply_version() <= apply_version.max(3))
 }
 
 fn take_list(
@@ -122,7 +124,7 @@ fn take_list(
     values: &mut Values,
     allowed: &[Source],
 ) -> Result<(), SnapshotError> {
-    for setting in listed(apply_version) {
+    for setting in listed(Setting::ALL, apply_version) {
         let number = body.u8()?;
         let mut sources =
             allowed.iter().map(|source| if *source == Source::Stored { setting.unrecorded_source() } else { *source });
@@ -134,8 +136,8 @@ fn take_list(
     Ok(())
 }
 
-fn put_queue(out: &mut BytesMut, queue: &SettingsPatch) {
-    for &setting in Setting::OF_QUEUE {
+fn put_queue(out: &mut BytesMut, queue: &SettingsPatch, apply_version: u32) {
+    for setting in listed(Setting::OF_QUEUE, apply_version) {
         out.put_u64(queue.get(setting).unwrap_or(UNSET));
         if let Some(text) = queue.text(setting) {
             put_text(out, text);
@@ -143,9 +145,9 @@ fn put_queue(out: &mut BytesMut, queue: &SettingsPatch) {
     }
 }
 
-fn take_queue(body: &mut Body) -> Result<SettingsPatch, SnapshotError> {
+fn take_queue(body: &mut Body, apply_version: u32) -> Result<SettingsPatch, SnapshotError> {
     let mut queue = SettingsPatch::default();
-    for &setting in Setting::OF_QUEUE {
+    for setting in listed(Setting::OF_QUEUE, apply_version) {
         match body.u64()? {
             UNSET => {}
             value if !setting.accepts(value) => return Err(body.wrong(setting.key(), value)),

@@ -1,11 +1,12 @@
 //! Priorities: a topic with `max_priority` has one partition for each priority, and delivers from the highest down.
 
 use mortarmq_delivery::{GroupPartition, GroupRules};
-use mortarmq_types::{Partition, TopicTime};
+use mortarmq_types::{GroupId, Partition, TopicIncarnation, TopicTime};
 
 use super::{Group, PartitionState, State, Topic};
 use crate::command::STEPS_MAX;
 use crate::outcome::Refusal;
+use crate::rule::Rule;
 use crate::settings::{Setting, SettingsPatch, TopicSettings};
 
 impl Topic {
@@ -77,4 +78,19 @@ fn may_deliver(deliveries: &GroupPartition, stored: &PartitionState, rules: &Gro
     deliveries.leasable_together() > 0
         || (position <= stored.last_seq && deliveries.may_offer(rules))
         || (deliveries.has_room(rules) && has_due())
+}
+
+impl State {
+    /// Whether a declaration can still give a topic priorities. Its messages then have priority 0, and nothing else depends on its partitions.
+    #[must_use]
+    pub fn can_gain_priorities(&self, id: TopicIncarnation) -> bool {
+        let topic = &self.topics[&id];
+        let suits = |group: &GroupId| self.groups[group].assignment.is_none();
+        self.has(Rule::TasksStateTerms)
+            && topic.partitions.len() == 1
+            && topic.settings.get(Setting::Order) == 0
+            && topic.declarations.0.is_empty()
+            && (topic.parent.is_none() && topic.children.is_empty() && self.dead_letters_of(id).is_none())
+            && topic.groups.values().all(suits)
+    }
 }

@@ -6,7 +6,7 @@ use crate::exchange::{BINDINGS_MAX, EXCHANGES_MAX, TABLE_BYTES_MAX};
 use crate::move_task::RUNNING_MAX;
 use crate::outcome::Refusal;
 use crate::profile::PROFILES_BYTES_MAX;
-use crate::recurring::{TOTAL_BYTES_MAX, TOTAL_MAX};
+use crate::recurring::quota::SHARD_MAX_V5;
 use crate::rule::Rule;
 
 /// A quantity that is limited per shard.
@@ -40,8 +40,8 @@ impl Quota {
             Self::Exchanges => (EXCHANGES_MAX, "exchanges"),
             Self::Bindings => (BINDINGS_MAX, "bindings"),
             Self::TableBytes => (TABLE_BYTES_MAX, "bytes of bindings and exchanges"),
-            Self::Schedules => (TOTAL_MAX, "schedules"),
-            Self::ScheduleBytes => (TOTAL_BYTES_MAX, "bytes of schedules' messages"),
+            Self::Schedules => (SHARD_MAX_V5.count, "schedules"),
+            Self::ScheduleBytes => (SHARD_MAX_V5.bytes, "bytes of schedules' messages"),
             Self::MoveTasks => (RUNNING_MAX, "running move tasks"),
         };
 
@@ -81,6 +81,7 @@ impl State {
             Quota::Exchanges => self.catalog.exchanges.len(),
             Quota::Bindings => self.catalog.exchanges.binding_count(),
             Quota::TableBytes => self.catalog.exchanges.bytes,
+            Quota::Schedules | Quota::ScheduleBytes if self.has(Rule::SchedulesPerApp) => 0,
             Quota::Schedules => self.recurring.all().len(),
             Quota::ScheduleBytes => self.recurring.bytes,
             Quota::MoveTasks => self.move_tasks.running().len(),

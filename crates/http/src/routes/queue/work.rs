@@ -67,6 +67,9 @@ struct WorkItem<'a> {
     /// For `postpone`: first pauses the group for `delay_ms`, which must then be at most 24 hours.
     #[serde(default)]
     pause: bool,
+    /// For `postpone`: in a fair group, also pauses the job's key for `delay_ms`, with the same limit.
+    #[serde(default)]
+    pause_key: bool,
     /// For `postpone`: ends the delay once all these jobs have ended or are unknown.
     #[schema(value_type = Option<Vec<String>>, min_items = 1, max_items = 1000)]
     until: Option<Until>,
@@ -274,6 +277,20 @@ impl WorkItem<'_> {
         if (self.until.is_some() || self.on_signal) && !matches!(kind, SettleKind::Postpone { .. }) {
             return Err(Refusal::parameter("only a postpone takes until or on_signal"));
         }
+        let kind = match kind {
+            kind if !self.pause_key => kind,
+            _ if self.until.is_some() || self.on_signal => {
+                return Err(Refusal::parameter("a postpone that pauses its key takes neither until nor on_signal"));
+            }
+            SettleKind::Postpone { delay_ms: delay_ms @ ..=PAUSE_MAX_MS } if !self.pause => {
+                SettleKind::PostponeKey { delay_ms }
+            }
+            _ => {
+                return Err(Refusal::parameter(
+                    "only a postpone of at most 24 hours, without pause, can pause its key",
+                ));
+            }
+        };
         let pause_ms = match kind {
             _ if !self.pause => 0,
             SettleKind::Postpone { delay_ms: delay_ms @ ..=PAUSE_MAX_MS } => delay_ms,

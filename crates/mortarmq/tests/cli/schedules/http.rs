@@ -74,8 +74,29 @@ fn bad_schedules_name_the_cause() {
 
     jobs.patch(json!({"max_message_bytes": 1024})).expect(200);
     api.put(PATH, yearly(&"x".repeat(1024))).expect_refused(413, "max_message_bytes");
-    api.put(&format!("{PATH}%20x"), yearly("")).expect_refused(400, "invalid schedule name");
+    for end in ["%0A".to_owned(), "x".repeat(252)] {
+        api.put(&format!("{PATH}{end}"), yearly("")).expect_refused(400, "the name of a schedule");
+    }
     assert_eq!(api.get("/v1/schedules").json()["schedules"], json!([]));
+}
+
+#[test]
+fn name_is_any_text_and_is_found_by_its_start() {
+    let (_node, api) = Cluster::single();
+    let jobs = api.create("jobs", json!({}));
+    for name in ["ann%40example.com", "auth0%7C1%2F%C3%A4", "auth0%7C2%20%3F", "bob"] {
+        api.put(&format!("/v1/topics/jobs/schedules/{name}"), yearly("")).expect(201);
+    }
+    let page = |query: &str| jobs.get(&format!("/schedules?prefix=auth0&limit=1&{query}")).expect(200).json();
+
+    let first = page("");
+    assert_fields(&first, json!({"next_page_token": "jobs/auth0|2 ?"}));
+    assert_eq!(column(&first["schedules"], "name"), json!(["auth0|1/ä"]));
+    let last = page("page_token=jobs%2Fauth0%7C2%20%3F");
+    assert_eq!((column(&last["schedules"], "name"), &last["next_page_token"]), (json!(["auth0|2 ?"]), &json!("")));
+
+    api.put("/v1/topics/jobs/schedules/auth0%7C1%2F%C3%A4", every_second(json!({"payload": 1}))).expect(200);
+    assert_eq!(header(&jobs.take("wait=10s"), "mortarmq-schedule"), "auth0|1/ä");
 }
 
 #[test]

@@ -3,7 +3,7 @@
 //! A setting changes when its declared value does, so an operator's change lasts until then.
 
 use mortarmq_admin_api::{Notice, NoticeLevel, group_command};
-use mortarmq_calls::refusal::{back_pressure, failure};
+use mortarmq_calls::refusal::{back_pressure, failure, other_priorities};
 use mortarmq_calls::{DeclareTask, Failure, NewDeclaration};
 use mortarmq_shard::command::{Declare, Editor, RecurringAction};
 use mortarmq_shard::dead_letter::ON_DEAD_GROUP;
@@ -46,7 +46,8 @@ impl<'a> Plan<'a> {
         let declarations = self.next_declarations(heartbeats, own.as_ref())?;
 
         let own = own.unwrap_or_default();
-        let settings = self.settings_change(&declarations);
+        let mut settings = self.settings_change(&declarations);
+        self.add_priorities(&mut settings)?;
         let schedule = self.schedule_change(&declarations, &own)?;
         self.check_on_dead(&declarations);
         self.check_keep_latest();
@@ -69,6 +70,7 @@ impl<'a> Plan<'a> {
             schedule: declared.schedule.clone(),
             schema_version: *schema_version,
             has_on_dead: declared.has_on_dead,
+            terms: declared.terms.clone(),
         };
 
         self.check_project(&own)?;
@@ -183,6 +185,19 @@ impl<'a> Plan<'a> {
         patch
     }
 
+    /// A producer without the task's code creates its topic with one partition, which can still become that of priority 0.
+    fn add_priorities(&mut self, patch: &mut SettingsPatch) -> Result<(), Failure> {
+        let actual = self.topic.settings.max_priority();
+        let Some(wanted) = self.request.max_priority.filter(|wanted| *wanted != actual) else { return Ok(()) };
+        if !self.may_configure() || !self.base.state().can_gain_priorities(self.id) {
+            return Err(other_priorities(&self.topic.name, actual, wanted));
+        }
+
+        patch.add(Setting::MaxPriority, wanted.into());
+        self.notify(NoticeLevel::Info, format!("changed max_priority from 0 to {wanted}"));
+        Ok(())
+    }
+
     fn schedule_change(&mut self, next: &Declarations, own: &Declaration) -> Result<Option<RecurringAction>, Failure> {
         if !self.may_schedule() {
             return Ok(None);
@@ -275,7 +290,7 @@ impl<'a> Plan<'a> {
 
     /// The value of a setting that governs the task's jobs.
     fn actual(&self, setting: Setting) -> u64 {
-        match self.topic.groups.get(QUEUE_GROUP) {
+        match self.topic.groups.get(QUEUE_GROUP).filter(|_| setting.scope() == Scope::Group) {
             Some(group) => self.base.state().groups[group].settings.get(setting),
             None => self.topic.settings.get(setting),
         }

@@ -19,9 +19,11 @@ use mortarmq_calls::{Failure, JobAddress, JobChange, JobPositions, JobResponse, 
 use mortarmq_delivery::{DropReason, JobState as DeliveryState, JobStatus};
 use mortarmq_shard::command::{CancelTree, SignalJob};
 use mortarmq_shard::dead_letter::DEAD_LETTER_GROUP;
-use mortarmq_shard::{ChangeJob, Command, JobAction, JobCode, Outcome, Refusal, State};
+use mortarmq_shard::ledger::Signal;
+use mortarmq_shard::{ChangeJob, Command, JobAction, JobCode, Outcome, Refusal, Setting, State, Topic};
 use mortarmq_types::{ClusterTime, GroupId, KeyHash, Partition, Seq, TopicIncarnation};
 use mortarmq_wire::{ErrorCode, Subcode};
+use serde_json::Value;
 
 pub(crate) use self::dead::DeadJobs;
 pub(crate) use self::list::{PendingList, maybe_canceled};
@@ -374,11 +376,30 @@ pub(crate) fn signal(engine: &mut Engine, query: u64, address: &JobAddress, deta
     let job = Job::resolve(base.state(), address)?;
     job.status(base.state(), base.time())?;
     job.check_implied_group(base.state(), base.time())?;
+    check_inline(&base.state().topics[&job.topic], &detail)?;
     engine.admit_signal(detail.len())?;
 
     let Job { topic, group, partition, seq, .. } = job;
     let signal = SignalJob { topic, group, partition, seq, detail: detail.into() };
     propose_change(engine, query, (Command::SignalJob(signal.into()), Change::Other))
+}
+
+/// Keeps a value that belongs in the task's store out of the log, whoever sends it.
+fn check_inline(topic: &Topic, detail: &str) -> Result<(), Failure> {
+    let limit = topic.settings.get(Setting::InlineBytes);
+    let json = Signal::decode(detail).map_or(detail, |signal| signal.json);
+    let is_reference = |value: Value| value.is_null() || (value["$stored"].is_string() && value["bytes"].is_u64());
+    if json.len() as u64 <= limit
+        || (json.len() <= REFERENCE_BYTES_MAX && serde_json::from_str(json).is_ok_and(is_reference))
+    {
+        return Ok(());
+    }
+
+    let text = format!(
+        "the signal has {} bytes, and the task keeps values above inline_bytes={limit} in its store: send it from an app with that store",
+        json.len()
+    );
+    Err(Failure::new(ErrorCode::TooLarge, text))
 }
 
 /// Whether one of a topic's dead letters is unsettled.
@@ -396,3 +417,6 @@ fn has_history(status: JobStatus) -> bool {
 fn group_required(cause: &str) -> Failure {
     Failure::new(ErrorCode::MalformedPayload, format!("group required: {cause}")).with_subcode(Subcode::GroupRequired)
 }
+
+/// Enough for the longest name of an app, and two hashes.
+const REFERENCE_BYTES_MAX: usize = 400;

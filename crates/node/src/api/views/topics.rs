@@ -59,6 +59,7 @@ pub(crate) fn describe(state: &State, id: TopicIncarnation, topic: &Topic, leade
         settings,
         schema_version,
         schema,
+        terms: topic.declarations.terms().map(JsonText::from),
         partition_stats,
         family: Vec::new(),
         unread: unread_messages(topic),

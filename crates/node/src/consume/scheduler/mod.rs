@@ -305,7 +305,8 @@ impl Consumers {
         let group = &engine.base.state().groups[&id];
         let rules = group.settings.rules();
         let is_free = rules.order == Order::None && rules.max_in_flight == 0 && rules.max_acked_ahead == 0;
-        let limits_keys = group.settings.limits_keys();
+        let limits_keys = group.settings.limits_keys()
+            || (rules.fair.is_some() && group.partitions.made().any(|(_, it)| it.has_paused_keys()));
         if !is_free
             || limits_keys
             || group.is_limited()

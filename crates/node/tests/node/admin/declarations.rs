@@ -32,7 +32,7 @@ fn task(settings: &[(Setting, u64)], interval_s: Option<u64>, has_on_dead: bool)
         Definition { timing, value: "{}".into(), ..Definition::default() }.into()
     });
     let settings = settings.iter().map(|(setting, value)| (setting.key().to_owned(), (*value).into())).collect();
-    NewDeclaration { source: "tasks".into(), settings, schedule, has_on_dead }
+    NewDeclaration { source: "tasks".into(), settings, schedule, has_on_dead, terms: String::new() }
 }
 
 /// Every version of `shop` has the same schedule in `shop.tick`. The last entry is the other app.
@@ -130,7 +130,7 @@ impl Fleet {
         let own: Vec<_> = own.map(|(topic, task)| (topic.to_owned(), Some(task))).collect();
         for (topic, declaration) in own.into_iter().chain(reply.orphans.into_iter().map(|topic| (topic, None))) {
             let (app, rights) = (app.clone(), rights.clone());
-            let request = DeclareTask { topic, app, declaration, schema_version: 0, rights, is_starting };
+            let request = DeclareTask { topic, app, declaration, rights, is_starting, ..DeclareTask::default() };
             self.rig.admin(AdminOperation::Declare(request.into())).unwrap().result.unwrap();
         }
     }

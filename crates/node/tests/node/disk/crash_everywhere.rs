@@ -150,6 +150,7 @@ fn handle(rig: &mut Rig, record: &mut Record, salt: u64) -> Result<(), Crashed> 
             | SettleKind::AckMessage
             | SettleKind::AckHidden
             | SettleKind::Postpone { .. }
+            | SettleKind::PostponeKey { .. }
             | SettleKind::AckWith { .. }
             | SettleKind::Save { .. }
             | SettleKind::Start(_)

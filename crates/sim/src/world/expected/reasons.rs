@@ -45,7 +45,7 @@ impl Waiter<'_> {
             }
             WaitReason::HotKeyLimit => reaches(self.deliveries.packed(), 1 << 20),
             WaitReason::HolderLimit => reaches(leases(), 1 << 16),
-            WaitReason::Paused => self.group.is_paused,
+            WaitReason::Paused => self.group.is_paused_at(self.now()),
             WaitReason::RateLimit => {
                 // The shard's model checks the window itself.
                 wait.limit == Some(setting(Setting::RateLimit)) && self.group.rate_limited_until(self.now()).is_some()
@@ -63,7 +63,7 @@ impl Waiter<'_> {
                 higher > u64::from(wait.partition.get()) && self.is_stuck(usize::try_from(higher).expect("a partition"))
             }),
             WaitReason::Isolation => self.is_excluded_by_isolation(wait.seq.is_some()),
-            WaitReason::MaxLeasesPerKey | WaitReason::KeyInterval => self.limits_key(wait),
+            WaitReason::MaxLeasesPerKey | WaitReason::KeyPaused | WaitReason::KeyInterval => self.limits_key(wait),
             WaitReason::UniqueJob => wait.seq.is_some_and(|seq| self.holds_key(seq)),
             WaitReason::KeyOrder => wait.seq.is_some_and(|seq| self.blocks_key(seq)),
             WaitReason::Backoff => {
@@ -144,7 +144,8 @@ impl Waiter<'_> {
         }
         let is_resting =
             |entry: Entry| key.is_none_or(|key| key == entry.key_hash) && self.is_in_interval(entry.key_hash);
-        wait.limit == Some(rules.interval_ms.into()) && self.entries().any(is_resting)
+        let limit = (wait.reason == WaitReason::KeyInterval).then_some(rules.interval_ms.into());
+        wait.limit == limit && self.entries().any(is_resting)
     }
 
     /// The most leases that a key may have now; 0 for no limit.

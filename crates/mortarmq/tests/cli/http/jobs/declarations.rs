@@ -48,6 +48,25 @@ fn options_and_schedule_follow_the_live_workers() {
 }
 
 #[test]
+fn first_worker_gives_a_producers_topic_its_priorities_and_terms() {
+    let (mut node, mail) = queue(json!({"preset": "jobs", "partitions": 1}));
+    let early = enqueue(&mail);
+    let tasks = |max_priority, terms| json!([{"topic": "mail", "max_priority": max_priority, "terms": terms}]);
+
+    let notices = declare(&mail.api, None, "a", "start", &tasks(2, json!({"unique": true})));
+    assert!(notices.contains("changed max_priority from 0 to 2"), "{notices}");
+    node.nodes[0].kill();
+    node.serve(&[0]);
+    assert_fields(&mail.get("").json(), json!({"max_priority": 2, "partitions": 3, "terms": {"unique": true}}));
+    assert_fields(&mail.api.get(&early).json(), json!({"state_name": "pending", "partition": 0}));
+
+    declare(&mail.api, None, "b", "start", &tasks(2, json!({})));
+    assert_eq!(mail.get("").json()["terms"], json!({}));
+    let other = send(&mail.api, json!({"worker": "c", "phase": "start", "tasks": tasks(3, json!({}))}));
+    assert_eq!(column(&other.expect(200).json()["errors"], "status"), json!([409]));
+}
+
+#[test]
 fn missing_topic_is_created_and_an_unsuitable_one_refused() {
     let (_node, api) = Cluster::single();
     api.create("plain", json!({"preset": "standard"}));

@@ -21,6 +21,19 @@ fn postpone(topic: &Topic, message: &Value, body: Value) -> Response {
 }
 
 #[test]
+fn signal_that_belongs_in_the_store_is_refused() {
+    let (_node, mail) = queue(json!({"inline_bytes": 0}));
+    let job = enqueue(&mail);
+    for body in [r#""ann@example.com""#, r#"{"$stored": null, "value": 1}"#] {
+        signal(&mail, &job, "a", body).expect_refused(413, "inline_bytes=0");
+    }
+    assert_eq!(signals(&mail, ""), json!([]));
+
+    signal(&mail, &job, "a", r#"{"$stored": "shop/_/00", "bytes": 17}"#).expect(200);
+    signal(&mail, &job, "b", "").expect(200);
+}
+
+#[test]
 fn first_signal_of_a_name_wins_however_early() {
     let (mut node, mail) = queue(json!({}));
     let job = enqueue(&mail);

@@ -4,6 +4,7 @@
 mod begun;
 mod fairness;
 mod lifetime;
+mod pauses;
 mod second_group;
 mod signals;
 mod uniqueness;

@@ -99,7 +99,9 @@ impl Model {
             }
             SettleKind::ExtendFor { lease_ms } => self.extend(id, number, seq, lease, u64::from(*lease_ms)),
             SettleKind::Save { .. } => unreachable!("the model of queue settings has saves, which need version 5"),
-            SettleKind::Start(_) | SettleKind::Await { .. } => unreachable!("no history reaches apply version 6"),
+            SettleKind::Start(_) | SettleKind::Await { .. } | SettleKind::PostponeKey { .. } => {
+                unreachable!("no history reaches apply version 6")
+            }
             SettleKind::Resume | SettleKind::AckMessage | SettleKind::AckHidden | SettleKind::Hide { .. } => {
                 unreachable!("answered above")
             }
@@ -129,7 +131,10 @@ fn verb(kind: &SettleKind, nothing_dies: bool) -> Option<SettleVerb> {
         SettleKind::Nack { .. } | SettleKind::DeadLetter { .. } | SettleKind::ExtendFor { lease_ms: 0 } => {
             Some(SettleVerb::Nack)
         }
-        SettleKind::Release | SettleKind::Postpone { .. } | SettleKind::Await { .. } => Some(SettleVerb::Release),
+        SettleKind::Release
+        | SettleKind::Postpone { .. }
+        | SettleKind::PostponeKey { .. }
+        | SettleKind::Await { .. } => Some(SettleVerb::Release),
         SettleKind::Extend
         | SettleKind::ExtendFor { .. }
         | SettleKind::Save { .. }
