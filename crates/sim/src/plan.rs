@@ -173,6 +173,8 @@ settings! {
     routing = 0;
     /// Whether jobs start children and wait for them, on two queues of their own.
     parents = 0;
+    /// Whether workers declare a task, and its jobs pause it and their keys, on a topic of its own.
+    tenants = 0;
     /// Additional machines, up to a total of seven. If there are any, an operator keeps adding and removing nodes.
     spare_nodes = 0;
     /// Typical time between two of that operator's requests, in milliseconds.

@@ -42,7 +42,7 @@ pub fn draw(seed: u64) -> Plan {
     probes::add(&mut plan);
     limits::add_for_keys(&mut plan);
     jobs::add_workers(&mut plan.settings);
-    jobs::add_parents(&mut plan);
+    jobs::add_applications(&mut plan);
     plan.steps.sort_by_key(|step| step.at_us);
     plan
 }

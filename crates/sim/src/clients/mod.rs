@@ -14,6 +14,7 @@ pub(crate) mod router;
 pub(crate) mod saves;
 pub(crate) mod schedules;
 mod stored;
+pub(crate) mod tenants;
 pub(crate) mod value;
 
 use mortarmq_node::{ErrorCode, Failure, Outcome};

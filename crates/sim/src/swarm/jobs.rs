@@ -1,4 +1,4 @@
-//! Plan generation for cancels, reschedules, postponements, task workers and parents. It uses a separate RNG stream, so other plans are unaffected.
+//! Plan generation for cancels, reschedules, postponements, task workers, parents and tenants. It uses a separate RNG stream, so other plans are unaffected.
 
 use mortarmq_util::Rng;
 
@@ -26,14 +26,15 @@ pub(super) fn add_workers(settings: &mut Settings) {
     settings.job_changes_percent = settings.job_changes_percent.max(10);
 }
 
-/// Adds jobs with children to one plan in four.
-pub(super) fn add_parents(plan: &mut Plan) {
-    if !matches!(plan.settings.seed % 256, 160..224) {
-        return;
+/// Adds jobs with children to one plan in four, and a task with tenants to one in sixteen.
+pub(super) fn add_applications(plan: &mut Plan) {
+    match plan.settings.seed % 256 {
+        160..224 => plan.settings.parents = 1,
+        240.. => plan.settings.tenants = 1,
+        _ => return,
     }
-    plan.settings.parents = 1;
 
-    // A parent needs its record and its history, and a single node can repair neither.
+    // Their jobs need their records and histories, and a single node can repair neither.
     if plan.settings.nodes == 1 {
         let is_lost = |part| matches!(part, Part::Segment | Part::Index | Part::Ledger);
         plan.faults.retain(|fault| !matches!(fault.kind, FaultKind::Rot { part, .. } if is_lost(part)));

@@ -80,6 +80,8 @@ pub(crate) enum Event {
     MoveTaskClient,
     /// The workers of parents and children poll.
     Parents,
+    /// The workers of the task with tenants poll.
+    Tenants,
     /// The routing client takes its next step.
     Router,
     /// The operator who changes the membership looks at the cluster.

@@ -53,6 +53,7 @@ use crate::clients::producer::Producer;
 use crate::clients::results::Results;
 use crate::clients::router::Router;
 use crate::clients::saves::Saves;
+use crate::clients::tenants::Tenants;
 use crate::history::Histories;
 use crate::plan::Settings;
 use crate::tally::Tally;
@@ -84,6 +85,7 @@ pub(crate) struct World {
     pub(crate) operator: Operator,
     pub(crate) move_tasks: MoveTaskClient,
     pub(crate) parents: Parents,
+    pub(crate) tenants: Tenants,
     pub(crate) router: Router,
     resizer: resize::Resizer,
     backups: backup::Backups,
@@ -109,7 +111,7 @@ pub(crate) struct World {
     pub(crate) deliveries: crate::clients::inspector::Deliveries,
     /// The last sequence of each partition before the first join of a topic's late group.
     pub(crate) before_late_group: BTreeMap<TopicIncarnation, Vec<Seq>>,
-    limit_watch: expected::limits::LimitWatch,
+    pub(crate) limit_watch: expected::limits::LimitWatch,
     /// Whether the plan sets a TTL or a retention limit.
     has_limits: bool,
     /// The most outage time that a process had added to delay time when it ended. Its deliveries can still arrive.

@@ -100,6 +100,7 @@ impl World {
             }
             Event::MoveTaskClient => self.move_task_client_acts(),
             Event::Parents => self.parents_act(),
+            Event::Tenants => self.tenants_act(),
             Event::Router => self.router_acts(),
             Event::Resize => self.resize(),
             Event::Amqp { client } => self.amqp_acts(client),

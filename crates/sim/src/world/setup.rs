@@ -24,6 +24,7 @@ use crate::clients::producer::Producer;
 use crate::clients::results::Results;
 use crate::clients::router::Router;
 use crate::clients::saves::Saves;
+use crate::clients::tenants::Tenants;
 use crate::history::Histories;
 use crate::plan::{Anchor, Fault, FaultKind, Plan, Settings, Way};
 use crate::tally::Tally;
@@ -61,6 +62,7 @@ impl World {
             operator: Operator::default(),
             move_tasks: MoveTaskClient::new(Rng::stream(seed, 81)),
             parents: Parents::new(Rng::stream(seed, 113)),
+            tenants: Tenants::new(Rng::stream(seed, 120)),
             router: Router::new(Rng::stream(seed, 200)),
             resizer: Resizer::new(Rng::stream(seed, 91)),
             backups: Backups::new(Rng::stream(seed, 92)),
@@ -117,6 +119,9 @@ impl World {
         }
         if self.settings.move_tasks > 0 {
             self.at(5000, Event::MoveTaskClient);
+        }
+        if self.settings.tenants > 0 {
+            self.at(5000, Event::Tenants);
         }
         if self.settings.parents > 0 {
             self.at(5000, Event::Parents);

@@ -123,6 +123,13 @@ fn seeds_with_parents_detect_bugs_in_starts_and_waits() {
     }
 }
 
+#[test]
+fn seeds_with_tenants_detect_an_ignored_pause() {
+    mutants::choose(Some(Mutant::KeyPauseIgnored));
+    let mut failures = (240..250).filter_map(|seed| play(&draw(seed), Keep::default()).failure);
+    assert!(failures.any(|text| text.contains("was leased during a pause")));
+}
+
 const LIMIT_BUGS: [(Mutant, u64, &str); 3] = [
     (Mutant::LeaseLimitExceeded, 33, "but max_leases is"),
     (Mutant::KeyLimitSparesRetries, 1232, "but max_leases_per_key is"),

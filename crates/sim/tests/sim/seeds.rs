@@ -36,6 +36,14 @@ fn guarantees_hold_for_parents() {
 }
 
 #[test]
+fn guarantees_hold_for_tenants() {
+    let tally = play_seeds(&AtomicU64::new(240), 244);
+    for state in ["key paused", "group paused for a time", "task declared"] {
+        assert!(tally.reached.contains_key(state), "no run met {state:?}");
+    }
+}
+
+#[test]
 fn guarantees_hold_in_every_seed() {
     let seeds = seeds();
     let next = AtomicU64::new(seeds.start);

@@ -22,6 +22,7 @@ use crate::clients::move_tasks::MoveTaskCall;
 use crate::clients::operator::limits::GroupCall;
 use crate::clients::parents::ParentCall;
 use crate::clients::router::RouterCall;
+use crate::clients::tenants::TenantCall;
 use checks::Available;
 
 /// The calls in flight.
@@ -62,6 +63,7 @@ pub(crate) enum Caller {
     },
     MoveTaskClient(MoveTaskCall),
     Parents(ParentCall),
+    Tenants(TenantCall),
     Router(RouterCall),
     Group(GroupCall),
     Inspector(Inspection),
@@ -311,6 +313,7 @@ impl World {
             Caller::Job { change } => self.job_changed(change, &replied),
             Caller::Link { change } => self.link_changed(change, &replied.reply),
             Caller::Group(call) => self.group_changed(call, &replied),
+            Caller::Tenants(call) => self.tenants_replied(call, replied),
             Caller::Parents(call) => self.parents_replied(call, replied),
             Caller::Router(call) => self.router_replied(call, replied),
             Caller::MoveTaskClient(call) => self.move_task_client_replied(call, replied.reply.result),

@@ -13,10 +13,10 @@ use crate::world::World;
 
 /// The newest committed state that has been checked, and the groups that have been limited.
 #[derive(Default)]
-pub(in crate::world) struct LimitWatch {
+pub(crate) struct LimitWatch {
     commit_index: CommitIndex,
     time: ClusterTime,
-    last_delivery: DeliveryId,
+    pub(crate) last_delivery: DeliveryId,
     groups: BTreeMap<GroupId, WatchedGroup>,
 }
 
@@ -49,7 +49,7 @@ impl World {
             return;
         }
 
-        let mut fault = None;
+        let mut fault = self.tenants.check(state);
         for (id, group) in state.groups.iter() {
             fault = fault.or_else(|| check_demand(&process.node, group));
             if group.is_limited() || group.settings.limits_keys() {
@@ -142,7 +142,8 @@ fn check_demand(node: &Node, group: &Group) -> Option<String> {
         return Some("a group has a lease, but its demand is 0".to_owned());
     }
 
-    let free = group.partitions_of(topic).filter(|_| !group.is_paused).find_map(|(deliveries, stored)| {
+    let is_paused = group.is_paused_at(state.now(topic));
+    let free = group.partitions_of(topic).filter(|_| !is_paused).find_map(|(deliveries, stored)| {
         let waiter = Waiter { node, group, deliveries, stored, member: None, is_corrupt: false };
         waiter.first_free().filter(|seq| {
             !deliveries.is_repositioning() && (*seq < deliveries.position() || deliveries.may_offer(&rules))
