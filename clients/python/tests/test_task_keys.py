@@ -7,9 +7,13 @@ import random
 import struct
 import subprocess
 import time
+from dataclasses import dataclass
+from datetime import UTC, datetime
 from pathlib import Path
+from typing import Annotated
 
 import pytest
+from pydantic import AfterValidator, BaseModel, Field
 
 from harness import until
 from mortarmq import Client, Outgoing
@@ -90,6 +94,36 @@ def test_order_of_a_set_does_not_change_the_derived_key(app):
         index.enqueue(frozenset(order))
     index.enqueue()
     assert app.drain() == 2
+
+
+@dataclass(slots=True)
+class Slotted:
+    startsAt: datetime  # noqa: N815
+
+
+class Aliased(BaseModel):
+    starts_at: datetime = Field(alias="startsAt")
+
+
+@pytest.mark.parametrize("kind", [Slotted, Aliased])
+def test_time_in_any_class_has_the_key_of_a_javascript_date(app, kind):
+    @app.task(unique=True)
+    def index(event: kind) -> None: ...
+
+    job = index.enqueue(kind(startsAt=datetime(2030, 1, 2, tzinfo=UTC)))
+    text = '["index",{"event":{"startsAt":"2030-01-02T00:00:00.000Z"}}]'
+    assert key_of(app, job) == "sha256:" + hashlib.sha256(text.encode()).hexdigest()
+
+
+def test_only_a_unique_task_converts_its_defaults(app):
+    def load(account):
+        raise LookupError("the default is only a placeholder")
+
+    @app.task
+    def index(account: Annotated[int, AfterValidator(load)] = 0) -> None: ...
+
+    index.enqueue()
+    assert app.drain() == 1
 
 
 @pytest.mark.parametrize("options", [{"unique": True}, {"debounce": 1}, {"unique": True, "ordered": True}])

@@ -355,6 +355,16 @@ def test_a_signal_after_the_end_stores_nothing(app, tmp_path, end):
     assert not [it for it in (tmp_path / "store").rglob("*") if it.is_file()]
 
 
+def test_a_signal_too_many_does_not_go_to_the_store(create, tmp_path):
+    job = create().task(lambda: None, name="task").enqueue()
+    for number in range(100):
+        job.signal(str(number))
+
+    with pytest.raises(InvalidRequestError, match="100 unused signals"):
+        job.signal("more", SECRET)
+    assert not [it for it in (tmp_path / "store").rglob("*") if it.is_file()]
+
+
 @pytest.mark.parametrize("first", ["run", "wait"])
 def test_a_slow_store_does_not_change_the_winner_of_a_race(create, store, first, monkeypatch):
     monkeypatch.setattr("mortarmq.tasks._steps.saved._PRELOAD_NAMES_MAX", 0)

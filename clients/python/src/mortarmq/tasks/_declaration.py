@@ -61,7 +61,8 @@ def _module_name(name: str) -> str:
 def _describe(registry: Registry, task: Definition, *, sets_schedules: bool) -> dict[str, object]:
     settings = dict(task.settings)
     fields: dict[str, object] = {"topic": task.name, "source": _source(task.function), "settings": settings}
-    fields["terms"] = task.terms.to_declare(task.key_defaults)
+    # Converting a default runs the application's validators, which only a derived key has a reason for.
+    fields["terms"] = task.terms.to_declare(task.key_defaults if task.terms.is_unique else {})
     if "max_priority" in settings:
         fields["max_priority"] = settings.pop("max_priority")
     if sets_schedules and "cron" in task.options:

@@ -4,7 +4,7 @@ import decimal
 import hashlib
 import json
 import re
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from datetime import datetime
 from typing import Any
 
@@ -58,9 +58,16 @@ def with_sorted_sets(value: object, encoded: Any) -> object:
     if isinstance(encoded, list) and isinstance(value, list | tuple) and len(value) == len(encoded):
         return list(map(with_sorted_sets, value, encoded, strict=True))
     if isinstance(encoded, dict):
-        members = value if isinstance(value, Mapping) else getattr(value, "__dict__", {})
+        members = value if isinstance(value, Mapping) else _attributes(value, encoded)
         return {name: with_sorted_sets(members.get(name), it) for name, it in encoded.items()}
     return encoded
+
+
+def _attributes(value: object, names: Iterable[str]) -> dict[str, object]:
+    """By their names in JSON. A model may have aliases, and a dataclass no `__dict__`."""
+    fields = getattr(type(value), "__pydantic_fields__", {})
+    own_names = {field.serialization_alias: name for name, field in fields.items()}
+    return {name: getattr(value, own_names.get(name, name), None) for name in names}
 
 
 def _with_times_as_dates(value: object) -> object:

@@ -37,8 +37,8 @@ class Terms:
         declared: views.Terms = {}
         if self.is_unique:
             declared["unique"] = True
-            if defaults:
-                declared["defaults"] = dict(defaults)
+        if defaults:
+            declared["defaults"] = dict(defaults)
         if self.debounce:
             declared["debounce_ms"] = milliseconds("debounce", self.debounce)
         return declared

@@ -247,7 +247,7 @@ class Job[R]:
                 return (yield from send_signal(broker_id, name, wrap(value)))
             except InvalidRequestError as error:
                 # The job's task has a lower `inline_bytes` than this app.
-                if error.code != "TOO_LARGE":
+                if "inline_bytes" not in error.args[0]:
                     raise
                 if storage.store is None:
                     error.remedy = "Send it from an App with the name and the `store` of the job's workers."

@@ -36,10 +36,9 @@ class TaskRoutine:
     group = GROUP
 
     def __init__(self, task: Definition, middleware: Sequence[Middleware]) -> None:
-        announces = task.announce_end is not None
-        is_fair = task.options.get("fair", True)
+        announces, terms = task.announce_end is not None, task.terms
         self.info = TaskInfo(
-            task.name, task.timeout, task.is_async, announces, is_fair=is_fair, is_unique=task.terms.is_unique
+            task.name, task.timeout, task.is_async, announces, is_fair=terms.is_fair, is_unique=terms.is_unique
         )
         self.holds_key = task.holds_key
         self.functions: Sequence[object] = [task.function]
