@@ -62,6 +62,7 @@ test("lists continue after a page of 1,000", async () => {
 
   assert.deepEqual(await namesOf(digest), names.toSorted());
   assert.equal((await client.schedules(digest.name)).length, names.length);
+  assert.equal((await client.schedules(digest.name, { prefix: "a&b=+/é 104" })).length, 11);
   assert.equal((await client.schedules()).filter(({ topic }) => topic === digest.name).length, names.length);
 });
 
@@ -102,7 +103,8 @@ test("a schedule refuses what it cannot honor", async () => {
 });
 
 test("a full quota is a permanent error with a remedy", async (t) => {
-  const { url } = await stub(t, [200, '{"preset":"jobs"}'], failure(409, "QUOTA_EXCEEDED", "refused"));
+  const subcode = "SCHEDULE_LIMIT";
+  const { url } = await stub(t, [200, '{"preset":"jobs"}'], failure(409, "QUOTA_EXCEEDED", "refused", { subcode }));
   const digest = new App(new Client({ urls: url, token: "" })).task("digest", () => {});
-  await assert.rejects(digest.schedule("ann", 1, YEARLY), { name: "ConflictError", remedy: /Delete schedules/ });
+  await assert.rejects(digest.schedule("ann", 1, YEARLY), { name: "ConflictError", subcode, remedy: /Delete/ });
 });

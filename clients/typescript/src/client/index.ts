@@ -372,10 +372,17 @@ export class Client {
     return this.#send({ method: "GET", path: path(topic, "schedules", name) });
   }
 
-  /** The schedules of a topic, or of all topics on which the credentials have a grant. */
-  async schedules(topic?: string): Promise<Schedule[]> {
+  /**
+   * The schedules of a topic, or of all topics on which the credentials have a grant.
+   * `prefix` lists only the topic's schedules whose names start with it.
+   */
+  async schedules(topic?: string, options: { prefix?: string } = {}): Promise<Schedule[]> {
+    checkNames(options, ["prefix"]);
+    const { prefix } = options;
+    if (prefix !== undefined && topic === undefined) throw new TypeError("prefix needs a topic");
+
     const route = topic === undefined ? "/schedules" : path(topic, "schedules");
-    return allPages(this.#nodes, { method: "GET", path: route }, "schedules");
+    return allPages(this.#nodes, { method: "GET", path: route, query: { prefix } }, "schedules");
   }
 
   /** Stops a schedule from publishing. `setSchedule` leaves it paused. */

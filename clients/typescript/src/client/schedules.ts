@@ -35,7 +35,7 @@ export function scheduleRequest(topic: string, name: string, value: unknown, opt
   const interval = intervalMs === undefined ? undefined : wholeMs("intervalMs", intervalMs);
 
   const body = { cron, time_zone: timeZone, interval_ms: interval, message };
-  return { method: "PUT", path: path(topic, "schedules", name), body, finalCode: "QUOTA_EXCEEDED" };
+  return { method: "PUT", path: path(topic, "schedules", name), body };
 }
 
 export async function putSchedule(nodes: Nodes, request: Request): Promise<Schedule> {
@@ -43,8 +43,9 @@ export async function putSchedule(nodes: Nodes, request: Request): Promise<Sched
     return await send(nodes, request);
   } catch (error) {
     if (!(error instanceof ConflictError && error.code === "QUOTA_EXCEEDED")) throw error;
-    const { problem, code, status } = error;
-    throw new ConflictError(problem, { code, status, remedy: "Delete schedules, or give them smaller inputs." });
+    const { problem, code, subcode, status } = error;
+    const remedy = "Delete the schedules that are no longer needed, or make their messages smaller.";
+    throw new ConflictError(problem, { code, subcode, status, remedy });
   }
 }
 
