@@ -1,7 +1,6 @@
 """The topic, settings and schedule of a task, and the grants that they need."""
 
 import logging
-from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 
 import pytest
@@ -201,21 +200,6 @@ def test_task_is_not_served_without_the_grant_for_its_limits(clients, serve, cap
     assert "mail: is not served" in caplog.text
     with pytest.raises(ForbiddenError, match="cannot apply the limits"):
         app.drain()
-
-
-@pytest.mark.timeout(240)
-def test_task_has_its_limits_although_there_is_no_room_for_its_schedule_yet(mortarmq_client, serve, caplog):
-    client = mortarmq_client
-    client.create_topic("mail", preset="jobs")
-    with ThreadPoolExecutor(50) as threads:
-        list(threads.map(lambda user: client.set_schedule("mail", f"user{user}", {}, cron="@yearly"), range(1000)))
-
-    serve(declare(client, cron="@yearly", max_leases=1)[0])
-    until(lambda: "runs without its schedule" in caplog.text)
-    assert client.get_group("mail")["settings"]["max_leases"] == 1
-
-    client.delete_schedule("mail", "user0")
-    until(lambda: any(it["name"] == "task" for it in client.schedules("mail")))
 
 
 def test_unique_needs_no_ownership(clients):

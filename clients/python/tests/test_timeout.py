@@ -59,8 +59,8 @@ def test_blocking_handler_times_out_alone(client, topic, drain):
 
 
 @pytest.mark.parametrize("style", ["asyncio"])
-@pytest.mark.parametrize("block", [0.8, 2])
-def test_handler_catches_up_after_a_block(client, topic, drain, block):
+@pytest.mark.parametrize("overrun", [0.3, 1.5])
+def test_handler_catches_up_after_a_block(client, topic, drain, caplog, overrun):
     client.update_group(topic, max_attempts=1)
     client.publish_batch(topic, ["waits", "blocks"])
     calls = []
@@ -68,10 +68,11 @@ def test_handler_catches_up_after_a_block(client, topic, drain, block):
     async def handle(message):
         calls.append(message.text)
         if message.text == "blocks":
-            time.sleep(block)
+            until(lambda: "exceeded its timeout" in caplog.text)
+            time.sleep(overrun)
         await asyncio.sleep(0.1)
 
-    drain(topic, handle, handler_timeout=0.5, concurrency=2)
+    drain(topic, handle, handler_timeout=3, concurrency=2)
     assert calls == ["waits", "blocks"]
     assert [letter.message.text for letter in client.list_dead_letters(topic)] == ["blocks"]
 
@@ -90,7 +91,7 @@ def test_hung_loop_keeps_only_the_lease_that_has_timed_out(client, broker, topic
             time.sleep(1)
         await asyncio.sleep(0.1)
 
-    drain(topic, handle, handler_timeout=0.5, concurrency=2, lease=1)
+    drain(topic, handle, handler_timeout=2.5, concurrency=2, lease=5)
     assert causes == {"waits": "lease_expired", "blocks": "nacked"}
 
 

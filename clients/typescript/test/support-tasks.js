@@ -52,7 +52,10 @@ export async function work(t, app, options) {
   };
 
   t.after(() => stop().catch(() => {}));
-  await Promise.race([done, until(() => logger.lines.some((line) => line.includes(" serves ")))]);
+  // The polling must end with a worker that fails, or it would keep the process alive until its timeout.
+  let hasEnded = false;
+  const hasStarted = () => hasEnded || logger.lines.some((line) => line.includes(" serves "));
+  await Promise.race([done.finally(() => (hasEnded = true)), until(hasStarted)]);
   return { log: logger.lines, records: logger.records, done, stop };
 }
 

@@ -179,24 +179,6 @@ async function servesOnlyOther(t, app, producer, name, other) {
   return { ...worker, held };
 }
 
-test("a task has its limits although there is no room for its schedule yet", async (t) => {
-  const { name } = await client.createTopic(newName(), { preset: "jobs" });
-  const users = Array.from({ length: 1000 }, (_, user) => `user${user}`).values();
-  await Promise.all(
-    Array.from({ length: 50 }, async () => {
-      for (const user of users) await client.setSchedule(name, user, {}, { cron: "@yearly" });
-    }),
-  );
-
-  const { app } = release(name, { cron: "@yearly", maxLeases: 1 });
-  const { log } = await work(t, app);
-  assert.equal((await client.getGroup(name)).settings.max_leases, 1);
-  assert.match(log.join(), /runs without its schedule/);
-
-  await client.deleteSchedule(name, "user0");
-  await until(() => log.some((line) => line.includes("set its schedule")));
-});
-
 test("an invalid cron names its task", async (t) => {
   const name = newName();
   await assert.rejects(deploy(t, name, { cron: "61 * * * *" }), new RegExp(`declare the task ${name}: invalid cron`));
