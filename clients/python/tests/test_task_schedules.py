@@ -7,7 +7,7 @@ from zoneinfo import ZoneInfo
 
 import pytest
 
-from mortarmq import Client, ConflictError, _operations
+from mortarmq import Client, ConflictError, OutcomeUnknownError, UnreachableError, _operations
 from mortarmq.tasks import App, DirectoryStore, TaskWorker, schedule
 
 # No occurrence can fall into a test.
@@ -101,6 +101,21 @@ def test_refusals(app):
         with pytest.raises(TypeError, match=text):
             task.schedule("anna", DISTANT, time_zone)
     assert not app.client.schedules()
+
+
+def test_unschedule_outlasts_a_lost_response(stub):
+    lost, missing = (502, {}, "Bad Gateway"), '"error": "none", "code": "UNKNOWN_SCHEDULE", "outcome": "refused"'
+    stub.RequestHandlerClass.do_DELETE = stub.RequestHandlerClass.respond
+    stub.responses = [lost, (404, {}, f"{{{missing}}}")]
+    with closing(App(Client(stub.url))) as app:
+        digest_of(app).unschedule("anna")
+    assert len(stub.requests) == 2
+
+    # A node without a leader may not know of the schedule.
+    stub.requests.clear()
+    stub.responses = [lost, (404, {}, f'{{{missing}, "stale": true}}')]
+    with closing(App(Client(stub.url, timeout=0.3))) as app, pytest.raises((OutcomeUnknownError, UnreachableError)):
+        digest_of(app).unschedule("anna")
 
 
 def test_full_quota_names_its_remedy(stub):

@@ -102,6 +102,15 @@ test("a schedule refuses what it cannot honor", async () => {
   }
 });
 
+test("unschedule outlasts a lost response", async (t) => {
+  const unschedule = async (fields, options) => {
+    const { url } = await stub(t, [502, "Bad Gateway"], failure(404, "UNKNOWN_SCHEDULE", "refused", fields));
+    await new App(new Client({ urls: url, token: "", ...options })).remote("digest").unschedule("ann");
+  };
+  await unschedule();
+  await assert.rejects(unschedule({ stale: true }, { timeoutMs: 300 }), "a node without a leader may not know of it");
+});
+
 test("a full quota is a permanent error with a remedy", async (t) => {
   const subcode = "SCHEDULE_LIMIT";
   const { url } = await stub(t, [200, '{"preset":"jobs"}'], failure(409, "QUOTA_EXCEEDED", "refused", { subcode }));

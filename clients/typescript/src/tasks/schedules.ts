@@ -3,6 +3,7 @@
 import { checkNames, kindOf } from "../checks.js";
 import { nodesOf, type Client } from "../client/index.js";
 import { paged } from "../client/pages.js";
+import { NotFoundError, OutcomeUnknownError } from "../errors.js";
 import { path, send } from "../request.js";
 import { readTags, TAGS_HEADER } from "../tags.js";
 import type { Schedule } from "../views.js";
@@ -86,7 +87,12 @@ export async function* listSchedules(client: Client, task: Target): AsyncGenerat
 
 export async function deleteSchedule(client: Client, task: Target, name: string): Promise<void> {
   const route = path(task.name, "schedules", storedNameOf(name));
-  await unlessMissing(send(nodesOf(client), { method: "DELETE", path: route }));
+  const request = send(nodesOf(client), { method: "DELETE", path: route, needsLeader: true });
+  await unlessMissing(request).catch((error: unknown) => {
+    // After a lost response, the repeat finds nothing to delete.
+    if (!(error instanceof OutcomeUnknownError && error.cause instanceof NotFoundError && error.cause.code))
+      throw error;
+  });
 }
 
 /** The message of a schedule, as `READ` returns it. */

@@ -12,7 +12,7 @@ from .. import views
 from .._operations import Operation, path, schedules
 from .._retry import Request, encode_json
 from .._tags import read_tags
-from ..errors import NotFoundError
+from ..errors import NotFoundError, OutcomeUnknownError
 from ..message import Outgoing, check_str, decode_text
 from ._definition import Definition
 from ._options import job_options, publish_options
@@ -95,7 +95,13 @@ def delete_schedule(task: Definition, name: str) -> Operation[None]:
     request = Request("DELETE", path(task.name, "schedules", _escape(name)))
     if task.project:
         yield from task.project.check_topics([task.name])
-    yield from _unless_missing(request)
+    try:
+        yield request
+    except (NotFoundError, OutcomeUnknownError) as error:
+        # After a lost response, the repeat finds nothing to delete. Only a node with a leader can be sure of that.
+        last = error if isinstance(error, NotFoundError) else error.__cause__
+        if not isinstance(last, NotFoundError) or last.code not in _MISSING or last._is_stale:
+            raise
 
 
 def decode_schedule(task: Definition, view: views.Schedule) -> Operation[Schedule]:
