@@ -262,6 +262,22 @@ def test_no_other_code_can_read_emit(app, caplog, function):
     assert (stream(handle), "pass it on" in caplog.records[0].message) == ([], True)
 
 
+def test_a_helper_that_reads_emit_is_refused_before_it_passes_it_on(app):
+    batch = []
+
+    def generate():
+        batch.append(step.emit)
+
+    app.task(lambda: step.run("a", lambda: generate()), name="job").enqueue()
+    with pytest.raises(Reject, match="pass it on"):
+        app.drain()
+    assert batch == []
+
+
+def test_a_tool_can_read_every_name_of_the_module():
+    assert "emit" in {name: getattr(step, name) for name in step.__all__}
+
+
 def test_a_step_that_uses_the_emit_of_its_job_is_not_saved(app):
     @app.task
     def job() -> None:

@@ -13,7 +13,7 @@ from collections.abc import Callable, Iterator
 from contextvars import ContextVar
 from traceback import walk_stack
 from types import CodeType, FrameType
-from typing import Any
+from typing import Any, NoReturn
 
 from ...errors import Reject
 from ...message import log
@@ -31,7 +31,7 @@ _own_call: ContextVar[OwnCall | None] = ContextVar("mortarmq_own_call", default=
 
 
 class Emit:
-    """Without a job, it refuses every call. The read itself cannot fail, because tools read all names of a module."""
+    """Without a job, it refuses every call. An import or a `getattr` gets that, because tools read all names."""
 
     __slots__ = ("_execution", "_step", "_steps")
 
@@ -46,6 +46,9 @@ class Emit:
         is_attribute = frame.f_code.co_code[frame.f_lasti] == _LOAD_ATTR
         if is_attribute and (call := _own_call.get()) and call.is_body(frame):
             return cls(call.step.steps if call.step else find_steps(), call.step)
+        # A refusal of the call could be raised in a shared thread, and never reach the code that has read it.
+        if is_attribute and frame.f_code.co_flags & inspect.CO_OPTIMIZED:
+            _refuse_unknown_job()
         return cls()
 
     def passed_to(self, step: OpenStep) -> Emit:
@@ -53,9 +56,7 @@ class Emit:
 
     def __call__(self, value: object) -> None:
         if (steps := self._steps) is None:
-            # The context may be that of a job which has no part in this call, so it is not a refusal of that job.
-            log.warning("%s", _UNKNOWN_JOB)
-            raise Reject(_UNKNOWN_JOB)
+            _refuse_unknown_job()
 
         # A thread or timer may have outlived its step or its job.
         step = self._step
@@ -118,6 +119,12 @@ def bind_arguments(call: functools.partial[Any], step: OpenStep) -> functools.pa
     if call.func is asyncio.to_thread:
         args.insert(0, functools.partial(_call_on_thread, step))
     return functools.partial(bind(call.func), *args, **keywords)
+
+
+def _refuse_unknown_job() -> NoReturn:
+    # The context may be that of a job which has no part in this code, so it is not a refusal of that job.
+    log.warning("%s", _UNKNOWN_JOB)
+    raise Reject(_UNKNOWN_JOB)
 
 
 def _call_on_thread(step: OpenStep, function: Callable[..., object], /, *args: object, **kwargs: object) -> object:
