@@ -93,8 +93,8 @@ for (const [name, source, schemaSource] of JSON.parse(process.argv[2])) {
     if (given.waits !== false) check(await step.waitForSignal("wait", "go", { schema }), value ?? null);
     return JSON.parse(JSON.stringify(value ?? null));
   });
-  // These defaults are those of the Python function, whose own jobs omit them.
-  const defaults = { scale: z.number().default(1), since: z.coerce.date().default(new Date(0)) };
+  // The Python function has this default too. Its others reach the key through the topic.
+  const defaults = { scale: z.number().default(1) };
   remotes[name] = app.remote(`py_${name}`, { schema: z.object({ ...input, ...defaults }), result: schema });
 }
 

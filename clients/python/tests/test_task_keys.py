@@ -19,6 +19,8 @@ from harness import until
 from mortarmq import Client, Outgoing
 from mortarmq.tasks import App, JobFailedError, TaskWorker, step
 
+UNSET = sentinel("UNSET")
+
 
 @pytest.fixture
 def release(mortarmq_client):
@@ -113,6 +115,75 @@ def test_time_in_any_class_has_the_key_of_a_javascript_date(app, kind):
     job = index.enqueue(kind(startsAt=datetime(2030, 1, 2, tzinfo=UTC)))
     text = '["index",{"event":{"startsAt":"2030-01-02T00:00:00.000Z"}}]'
     assert key_of(app, job) == "sha256:" + hashlib.sha256(text.encode()).hexdigest()
+
+
+def test_changed_default_loses_no_job(mortarmq_client):
+    def release(default):
+        def render(document: int, language: str = default) -> str:
+            return language
+
+        app = App(mortarmq_client)
+        return app, app.task(render, unique=True)
+
+    (_, old), (app, new) = release("en"), release("de")
+    jobs = [old.enqueue(7, "en"), new.enqueue(7, "de"), new.enqueue(7), new.enqueue(8, "en"), old.enqueue(8, "en")]
+    assert app.drain() == 3
+    assert [job.result(0) for job in jobs] == ["en", "de", "de", "en", "en"]
+
+
+@pytest.mark.parametrize("base", [object, BaseModel])
+def test_changed_default_of_a_field_loses_no_job(mortarmq_client, base):
+    def release(default):
+        class Page(base):
+            language: str = default
+
+        kind = dataclass(Page) if base is object else Page
+
+        def render(page: kind) -> str:
+            return page.language
+
+        app = App(mortarmq_client)
+        return app, app.task(render, unique=True).enqueue(kind())
+
+    (_, old), (app, new) = release("en"), release("de")
+    assert (app.drain(), old.result(0), new.result(0)) == (2, "en", "de")
+
+
+def test_key_of_a_remote_has_the_default_that_it_leaves_to_the_worker(app, mortarmq_client):
+    @app.task(unique=True)
+    def render(language: str = "en") -> None: ...
+
+    @App(mortarmq_client).remote(name="render")
+    def remote(language: str | UNSET = UNSET) -> None: ...
+
+    deploy(app)
+    jobs = [render.enqueue(), remote.enqueue(), remote.enqueue("en"), remote.enqueue("de")]
+    texts = [f'["render",{{"language":"{it}"}}]' for it in ("en", "en", "en", "de")]
+    assert [key_of(app, it) for it in jobs] == ["sha256:" + hashlib.sha256(it.encode()).hexdigest() for it in texts]
+
+
+def test_worker_declares_the_defaults_that_arrive_unchanged(app):
+    deep = json.loads("[" * 150 + "]" * 150)
+
+    @app.task(unique=True)
+    def index(
+        large: str = "é" * 5000,
+        first: str = "a" * 5000,
+        second: str = "b" * 5000,
+        rounded: object = (2**53 + 1,),
+        huge: int = 10**400,
+        half: str = "\ud800",
+        nested: object = deep,
+        log: object = object(),  # noqa: B008
+        since: datetime = datetime(2030, 1, 2, tzinfo=UTC),
+        long: float = 1.0715660391465826e-75,
+        ratio: float = 0.1,
+    ) -> None: ...
+
+    deploy(app)
+    declared = {"first": "a" * 5000, "since": "2030-01-02T00:00:00.000Z", "ratio": 0.1}
+    assert app.client.get_topic("index")["terms"]["defaults"] == declared
+    assert key_of(app, index.enqueue()) == key_of(app, index.enqueue(second="b" * 5000))
 
 
 def test_only_a_unique_task_converts_its_defaults(app):

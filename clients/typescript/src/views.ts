@@ -32,8 +32,8 @@ export interface Topic extends TopicSummary {
 export interface Terms {
   unique?: boolean;
   debounce_ms?: number;
-  /** The digests of the arguments that a derived key leaves out, by their names. */
-  defaults?: Record<string, string>;
+  /** The defaults that a derived key has in place of omitted arguments. */
+  defaults?: Record<string, unknown>;
 }
 
 /** `produced = delivered + dropped + dlq + depth` in every response. */

@@ -6,6 +6,7 @@ import { test } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
 
 import { App } from "mortarmq/tasks";
+import { z } from "zod";
 
 import { newName, warnings, work } from "./support-tasks.js";
 import { batchOf, client, until } from "./support.js";
@@ -135,6 +136,21 @@ test("the key is stable", async () => {
   const text = '["index",{"value":{"a":[1.5e+0,1e+2,null],"b":"é"}}]';
   const job = await task.enqueue({ value: { b: "é", c: undefined, a: [1.5, 100, null] } });
   assert.equal(await keyOf(job), `sha256:${createHash("sha256").update(text).digest("hex")}`);
+});
+
+test("a schema's default loses no job when it changes, and may differ in each call", async () => {
+  const name = newName();
+  let calls = 0;
+  const [old, next] = ["en", "de"].map((lang) => {
+    const schema = z.object({ lang: z.string().default(lang), call: z.number().default(() => calls++) });
+    const app = new App(client);
+    return { app, task: app.task(name, { unique: true, schema }, (input) => input.lang) };
+  });
+  const jobs = [await old.task.enqueue({ lang: "en" }), await old.task.enqueue({})];
+  jobs.push(await next.task.enqueue({ lang: "de" }), await next.task.enqueue({}));
+
+  assert.equal(await next.app.drain(), 3);
+  assert.deepEqual(await Promise.all(jobs.map((job) => job.result())), ["en", "de", "de", "de"]);
 });
 
 test("a schedule has a key only while unique", async (t) => {

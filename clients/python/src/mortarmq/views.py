@@ -29,8 +29,8 @@ class Terms(TypedDict, total=False):
 
     unique: bool
     debounce_ms: int
-    defaults: dict[str, str]
-    """By argument, the digest of the default that the derived key leaves out."""
+    defaults: dict[str, Any]
+    """The defaults that a derived key has in place of omitted arguments."""
 
 
 class Topic(TopicSummary):

@@ -18,8 +18,11 @@ export interface Rules {
   name: string;
   codec: Codec;
   options: TaskOptions;
-  /** The digests of the arguments that a derived key leaves out, by their names. */
-  defaults?: Record<string, string>;
+  /**
+   * The defaults that a derived key has in place of omitted members. A schema has none to offer: it does not tell a
+   * constant from a value that it computes in each call, such as the time, which would give each job its own key.
+   */
+  defaults?: Record<string, unknown>;
   /** The most JSON that the topic of a remote task takes in a job. */
   inlineBytes?: number;
   /** Set for a remote task that no worker has declared yet. */

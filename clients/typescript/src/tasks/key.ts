@@ -5,16 +5,9 @@ import { createHash } from "node:crypto";
 import { isObject } from "../checks.js";
 import { stringify } from "./json.js";
 
-/** @param defaults The digests of the arguments that the task's own language leaves out, by their names. */
-export function deriveKey(task: string, payload: unknown, defaults?: Record<string, string>): string {
-  const text = canonical([task, defaults && isObject(payload) ? withoutDefaults(payload, defaults) : payload]);
-  return "sha256:" + sha256(text);
-}
-
-function withoutDefaults(payload: object, defaults: Record<string, string>): object {
-  const isDefault = (name: string, value: unknown): boolean =>
-    Object.hasOwn(defaults, name) && defaults[name] === sha256(canonical(value)).slice(0, 16);
-  return Object.fromEntries(Object.entries(payload).filter(([name, value]) => !isDefault(name, value)));
+/** @param defaults Those that the task's workers have declared. They stand in for the members that `payload` omits. */
+export function deriveKey(task: string, payload: unknown, defaults?: Record<string, unknown>): string {
+  return "sha256:" + sha256(canonical([task, defaults && isObject(payload) ? { ...defaults, ...payload } : payload]));
 }
 
 export function sha256(data: string | Uint8Array): string {
