@@ -42,7 +42,7 @@ impl Publisher {
         let mut start = selection.start.clone().max((selection.topic.clone().unwrap_or_default(), String::new()));
 
         let mut list = ScheduleList::default();
-        let mut bytes = 0;
+        let (mut bytes, mut visits) = (0, 0);
         // A topic at a time, so that a hidden one costs a single step.
         while let Some(first) = state.recurring.starting_at(start.clone()).next()
             && selection.topic.as_ref().is_none_or(|only| *only == first.topic)
@@ -51,13 +51,16 @@ impl Publisher {
             let is_visible = selection.visible.as_ref().is_none_or(|visible| visible.contains(&id));
             let of_topic = state.recurring.starting_at(start).take_while(|it| is_visible && it.topic == topic.name);
 
-            for stored in of_topic.filter(|stored| !(selection.only_unvalidated && stored.is_validated(topic))) {
-                if list.schedules.len() >= selection.limit || bytes > PAGE_BYTES_MAX {
+            for stored in of_topic {
+                if list.schedules.len() >= selection.limit || bytes > PAGE_BYTES_MAX || visits == PAGE_VISITS_MAX {
                     list.next = Some((stored.topic.clone(), stored.name.clone()));
                     return list;
                 }
-                bytes += stored.definition.bytes();
-                list.schedules.push(self.schedule_status(base, stored));
+                visits += 1;
+                if !(selection.only_unvalidated && stored.is_validated(topic)) {
+                    bytes += stored.definition.bytes();
+                    list.schedules.push(self.schedule_status(base, stored));
+                }
             }
             start = (format!("{}\0", topic.name), String::new());
         }
@@ -78,9 +81,8 @@ impl Publisher {
             return all.of_topic(topic).map(row).collect();
         }
 
-        let due = all.due(base.wall).filter(|stored| stored.topic == topic && stored.name != TASK_SCHEDULE);
-        let blocked = due.take(BLOCKED_ROWS_MAX).map(row).filter(|row| row.blocked.is_some());
-        all.get(topic, TASK_SCHEDULE).map(row).into_iter().chain(blocked).collect()
+        let blocked = self.blocked(topic).iter().map(String::as_str).filter(|name| *name != TASK_SCHEDULE);
+        [TASK_SCHEDULE].into_iter().chain(blocked).filter_map(|name| all.get(topic, name)).map(row).collect()
     }
 
     fn schedule_status(&self, base: &Base, stored: &Arc<Recurring>) -> ScheduleStatus {
@@ -206,8 +208,8 @@ fn first_after(definition: &Definition, start: WallTime) -> Result<WallTime, Fai
 }
 
 const PAGE_BYTES_MAX: usize = 4 << 20;
+const PAGE_VISITS_MAX: usize = 10_000;
 const TOPIC_ROWS_MAX: usize = 1000;
 const APP_ROWS_MAX: usize = 10_000;
-const BLOCKED_ROWS_MAX: usize = 10;
 /// Counting takes a step per day, on the event loop.
 const OVERDUE_DAYS_MAX: usize = 4096;

@@ -11,7 +11,7 @@ use mortarmq_shard::command::{Occurrence, RecurringAction, RecurringCommand};
 use mortarmq_shard::recurring::{Recurring, Turn};
 use mortarmq_shard::state::ready::Volume;
 use mortarmq_shard::{Command, State};
-use mortarmq_types::{MonotonicTime, TopicIncarnation, WallTime, mutant};
+use mortarmq_types::{CommitIndex, MonotonicTime, TopicIncarnation, WallTime, mutant};
 
 use super::{calendar, message};
 use crate::api::config::{Now, TICK_MS};
@@ -23,6 +23,8 @@ use crate::write::waiter::WaiterKind;
 #[derive(Debug, Default)]
 pub(crate) struct Publisher {
     next_scan_at: MonotonicTime,
+    /// The last turn that was visited when it became due.
+    newest: Turn,
     /// The next schedule of the current pass, and the time at which that began. Those that have become due since wait for the next.
     cursor: Option<(Turn, WallTime)>,
     current: Pass,
@@ -35,6 +37,8 @@ struct Pass {
     attempts: BTreeMap<Turn, Attempt>,
     /// The messages that wait for room in a queue.
     wanted_room: BTreeMap<TopicIncarnation, Volume>,
+    /// The names of a few blocked schedules, by topic.
+    blocked: BTreeMap<String, Vec<String>>,
 }
 
 #[derive(Debug)]
@@ -44,14 +48,25 @@ struct Attempt {
     not_before: MonotonicTime,
     /// The reason that the command could not be built, such as a zone that only a later release knows.
     error: Option<String>,
+    /// Whether the topic would have rejected the message at the last check.
+    is_blocked: bool,
     /// The topic that had no room at the last check, with the size of the message.
     full: Option<(TopicIncarnation, Volume)>,
 }
 
-/// The work that is left for one scan.
+/// The work that is left for one half of a scan.
 struct Budget {
+    visits: usize,
     steps: usize,
     bytes: usize,
+}
+
+impl Budget {
+    const FULL: Self = Self { visits: SCAN_VISITS / 2, steps: SCAN_STEPS / 2, bytes: SCAN_BYTES / 2 };
+
+    const fn is_spent(&self) -> bool {
+        self.visits == 0 || self.steps == 0 || self.bytes == 0
+    }
 }
 
 impl Publisher {
@@ -68,40 +83,82 @@ impl Publisher {
             .map(|(topic, volume)| (*topic, *volume))
     }
 
-    fn scan(&mut self, state: &State, now: Now) -> Vec<Command> {
-        self.next_scan_at = now.monotonic.after_ms(TICK_MS / 2);
+    /// A few schedules of a topic that could not publish in the last pass.
+    pub(super) fn blocked(&self, topic: &str) -> &[String] {
+        self.previous.blocked.get(topic).map_or(&[], Vec::as_slice)
+    }
 
+    /// Visits the schedules that have become due since the last scan, so that they do not wait behind many blocked ones.
+    fn scan_new(&mut self, state: &State, now: Now, commands: &mut Vec<Command>) {
+        let mut budget = Budget::FULL;
+        // The clock may have been set back.
+        self.newest = self.newest.min(Turn { at: now.wall, revision: CommitIndex::MAX });
+        let seen = self.newest;
+
+        for stored in state.recurring.due_from(seen, now.wall).filter(|stored| stored.turn != seen) {
+            if budget.is_spent() {
+                return;
+            }
+            self.visit(state, stored, now, &mut budget, commands);
+            self.newest = stored.turn;
+        }
+    }
+
+    fn continue_pass(&mut self, state: &State, now: Now, commands: &mut Vec<Command>) {
+        let mut budget = Budget::FULL;
         let (first, began) = self.cursor.take().unwrap_or((Turn::default(), now.wall));
-        let mut budget = Budget { steps: SCAN_STEPS, bytes: SCAN_BYTES };
-        let mut commands = Vec::new();
-        for (visits, stored) in state.recurring.due_from(first, began.min(now.wall)).enumerate() {
-            if visits == SCAN_VISITS || budget.steps == 0 || budget.bytes == 0 {
+        for stored in state.recurring.due_from(first, began.min(now.wall)) {
+            if budget.is_spent() {
                 self.cursor = Some((stored.turn, began));
-                return commands;
+                return;
             }
 
-            // A count that is ahead of the clock starts again: the clock was set back.
-            let resumed = self.previous.attempts.remove(&stored.turn).filter(|it| it.passed.last_ms <= now.wall.get());
-            let passed = Occurrences::starting_at(stored.turn.at.get());
-            let mut attempt = resumed.unwrap_or(Attempt { passed, not_before: now.monotonic, error: None, full: None });
-
-            if attempt.not_before <= now.monotonic {
-                attempt.not_before = now.monotonic.after_ms(RETRY_MS);
-                mutant!(OccurrenceRepeated, attempt.not_before = now.monotonic);
-                match attempt.advance(state, stored, now, &mut budget) {
-                    Ok(command) => commands.extend(command),
-                    Err(error) => attempt.error = Some(error),
-                }
-            }
-            if let Some((topic, volume)) = attempt.full {
+            let attempt = self.visit(state, stored, now, &mut budget, commands);
+            let (full, is_blocked) = (attempt.full, attempt.is_blocked || attempt.error.is_some());
+            if let Some((topic, volume)) = full {
                 let wanted = self.current.wanted_room.entry(topic).or_default();
                 *wanted = wanted.plus(volume);
             }
-            self.current.attempts.insert(stored.turn, attempt);
+            if is_blocked {
+                let names = self.current.blocked.entry(stored.topic.clone()).or_default();
+                names.extend((names.len() < BLOCKED_NAMES_MAX).then(|| stored.name.clone()));
+            }
         }
-
         self.previous = std::mem::take(&mut self.current);
-        commands
+    }
+
+    /// Adds the command of a due schedule, unless it is blocked or has just been tried.
+    fn visit(
+        &mut self,
+        state: &State,
+        stored: &Recurring,
+        now: Now,
+        budget: &mut Budget,
+        commands: &mut Vec<Command>,
+    ) -> &Attempt {
+        budget.visits -= 1;
+        let earlier =
+            self.current.attempts.remove(&stored.turn).or_else(|| self.previous.attempts.remove(&stored.turn));
+        // A count that is ahead of the clock starts again: the clock was set back.
+        let resumed = earlier.filter(|attempt| attempt.passed.last_ms <= now.wall.get());
+        let passed = Occurrences::starting_at(stored.turn.at.get());
+        let mut attempt = resumed.unwrap_or(Attempt {
+            passed,
+            not_before: now.monotonic,
+            error: None,
+            is_blocked: false,
+            full: None,
+        });
+
+        if attempt.not_before <= now.monotonic {
+            attempt.not_before = now.monotonic.after_ms(RETRY_MS);
+            mutant!(OccurrenceRepeated, attempt.not_before = now.monotonic);
+            match attempt.advance(state, stored, now, budget) {
+                Ok(command) => commands.extend(command),
+                Err(error) => attempt.error = Some(error),
+            }
+        }
+        self.current.attempts.entry(stored.turn).or_insert(attempt)
     }
 
     /// Adds the messages of due schedules. They may join a full batch, so that busy producers cannot starve them.
@@ -117,7 +174,11 @@ impl Publisher {
             return;
         }
 
-        for command in self.scan(state, now) {
+        let mut commands = Vec::new();
+        self.next_scan_at = now.monotonic.after_ms(TICK_MS / 2);
+        self.scan_new(state, now, &mut commands);
+        self.continue_pass(state, now, &mut commands);
+        for command in commands {
             engine.writes.add_command(&command, WaiterKind::Nobody);
         }
     }
@@ -138,7 +199,8 @@ impl Attempt {
         let may_publish = fault(state, stored).is_none();
 
         self.full = (is_full && may_publish && found.can_hold(size_bytes)).then_some((topic, Volume::one(size_bytes)));
-        if !may_publish || lack_of_room(state, stored).is_some() {
+        self.is_blocked = !may_publish || lack_of_room(state, stored).is_some();
+        if self.is_blocked {
             return Ok(None);
         }
 
@@ -197,7 +259,8 @@ const SCAN_VISITS: usize = 1024;
 const SCAN_STEPS: usize = 1024;
 /// One schedule's share of them.
 const SCHEDULE_STEPS: usize = 256;
-/// A scan stops after this many bytes of messages. With the last one and the commands' fields, it adds less than twice as many.
+/// A scan stops after this many bytes of messages. With the last ones and the commands' fields, it adds less than twice as many.
 const SCAN_BYTES: usize = 512 << 10;
+const BLOCKED_NAMES_MAX: usize = 10;
 /// The wait after a proposal, and between the checks of a blocked schedule.
 const RETRY_MS: u64 = 500;

@@ -33,10 +33,24 @@ impl Scheduled {
     }
 
     fn set(&mut self, name: &str, timing: Timing) -> Result<QueryResponse, Failure> {
+        self.rig.admin(self.setting(name, timing)).unwrap().result
+    }
+
+    /// Sets a thousand in each commit.
+    fn set_many(&mut self, thousands: u64, timing: &Timing) {
+        for thousand in 0..thousands {
+            for number in (1 + thousand * 1000..).take(1000) {
+                let setting = self.setting(&number.to_string(), timing.clone());
+                self.rig.node.handle_admin(self.rig.now, u64::MAX - number, setting);
+            }
+            self.rig.pump().unwrap();
+        }
+    }
+
+    fn setting(&self, name: &str, timing: Timing) -> AdminOperation {
         let definition = Definition { timing, value: "1".into(), ..Definition::default() }.into();
         let change = ScheduleChange::Set { editor: Editor::default(), definition, schema_version: 0 };
-        let change = CatalogChange::Schedule { topic: self.topic, name: name.to_owned(), change };
-        self.rig.admin(AdminOperation::Catalog(change)).unwrap().result
+        AdminOperation::Catalog(CatalogChange::Schedule { topic: self.topic, name: name.to_owned(), change })
     }
 
     /// For each message, its occurrence in seconds since the start, and the number of missed ones.
@@ -227,10 +241,26 @@ fn delay_child_waits_for_detach() {
 #[ignore = "slow"]
 fn more_schedules_than_one_scan_visits_publish_once() {
     let mut node = Scheduled::new(RigOptions::DEFAULT, EVERY_SECOND);
-    for number in 1..2500 {
-        node.set(&format!("user {number}"), EVERY_SECOND).unwrap();
-    }
+    node.set_many(3, &EVERY_SECOND);
 
     node.set_clock(1);
-    assert_eq!(node.messages(), [(1, 0); 2500]);
+    assert_eq!(node.messages(), [(1, 0); 3001]);
+}
+
+#[test]
+#[ignore = "slow"]
+fn many_blocked_schedules_delay_no_other() {
+    let mut node = Scheduled::new(RigOptions::DEFAULT, EVERY_SECOND);
+    node.topic = node.rig.declare_with("full", 1, r#"{"max_ready": 0}"#).unwrap();
+    node.set_many(20, &Timing { interval_ms: Some(1001), ..EVERY_SECOND });
+
+    // The blocked ones are new once, and then take two seconds to visit.
+    (1..12).for_each(|second| node.set_clock(second));
+    assert!(node.messages().ends_with(&[(7, 0), (8, 0), (9, 0), (10, 0), (11, 0)]), "{:?}", node.messages());
+
+    let Ok(QueryResponse::Stats(stats)) = node.rig.query(Query::Stats { topic: None }).unwrap().result else {
+        panic!("no stats")
+    };
+    let rows = &stats.topics.iter().find(|row| row.topic == "full").unwrap().schedules;
+    assert_eq!(rows.iter().map(|row| row.blocked.is_some()).collect::<Vec<_>>(), [true; 10]);
 }

@@ -160,9 +160,13 @@ impl State {
     }
 
     fn copy_schedules(&mut self, from: &Self, family: &Family) {
-        let taken: BTreeSet<_> = self.recurring.all().map(|found| found.turn.revision).collect();
+        let mut originals = family.topics().flat_map(|id| from.recurring.of_topic(&from.topics[&id].name)).peekable();
+        if originals.peek().is_none() {
+            return;
+        }
 
-        for original in family.topics().flat_map(|id| from.recurring.of_topic(&from.topics[&id].name)) {
+        let taken: BTreeSet<_> = self.recurring.all().map(|found| found.turn.revision).collect();
+        for original in originals {
             let mut schedule = Recurring::clone(original);
             if taken.contains(&schedule.turn.revision) {
                 schedule.turn.revision = self.unused_index();

@@ -366,9 +366,10 @@ impl Rig {
     fn check(&mut self) {
         self.unchecked += 1;
         let state = self.node.shard().state();
-        // A check visits every entry, and every group in every partition.
+        // A check visits every entry and schedule, and every group in every partition.
         let slots: usize = state.topics.values().map(|topic| topic.groups.len() * topic.partitions.len()).sum();
-        if self.unchecked >= (state.entries() + 50 * slots as u64) / CHECKED_PER_OUTPUT {
+        let costly = slots + state.recurring.all().len();
+        if self.unchecked >= (state.entries() + 50 * costly as u64) / CHECKED_PER_OUTPUT {
             self.unchecked = 0;
             self.node.check();
         }

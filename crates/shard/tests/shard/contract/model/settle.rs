@@ -99,9 +99,8 @@ impl Model {
             }
             SettleKind::ExtendFor { lease_ms } => self.extend(id, number, seq, lease, u64::from(*lease_ms)),
             SettleKind::Save { .. } => unreachable!("the model of queue settings has saves, which need version 5"),
-            SettleKind::Start(_) | SettleKind::Await { .. } | SettleKind::PostponeKey { .. } => {
-                unreachable!("no history reaches apply version 6")
-            }
+            SettleKind::Start(_) | SettleKind::Await { .. } => unreachable!("no history reaches apply version 6"),
+            SettleKind::PostponeKey { .. } => unreachable!("the model of pauses has it, which needs version 6"),
             SettleKind::Resume | SettleKind::AckMessage | SettleKind::AckHidden | SettleKind::Hide { .. } => {
                 unreachable!("answered above")
             }
