@@ -30,7 +30,7 @@ from django_project.fixtures import *  # noqa: F403
 from django_project.fixtures import errors, outcome
 from harness import until
 from mortarmq import Client, InvalidRequestError, NotFoundError, OutcomeUnknownError, Outgoing
-from mortarmq.tasks import App, JobFailedError, step
+from mortarmq.tasks import App, DirectoryStore, JobFailedError, step
 
 on_each_database = pytest.mark.parametrize("database", ["default", "postgres"])
 
@@ -121,6 +121,17 @@ def test_remote_needs_the_broker_only_for_its_first_job(app, unsent, no_senders,
     commit(3)
     assert ["mortarmq-unique" in row.message for row in unsent()] == [True]
     assert ocr.enqueued() == [{"page": 2}, {"page": 3}]
+
+
+@pytest.mark.parametrize("kind", ["task", "remote"])
+def test_sender_creates_a_topic_with_its_inline_bytes(app, unsent, no_senders, tmp_path, kind):
+    with closing(App(store=DirectoryStore(tmp_path), inline_bytes=0)) as private:
+        with transaction.atomic():
+            getattr(private, kind)(lambda page: None, name="ocr").enqueue(1)
+        with suppress(NotFoundError):
+            app.client.delete_topic("ocr")
+        outbox("background")._Thread("default")._send(is_last=False)
+    assert app.client.get_topic("ocr")["settings"]["inline_bytes"] == 0
 
 
 def test_schedule_cannot_join_a_transaction(note):

@@ -103,9 +103,11 @@ def test_job_commits_with_the_transaction(database, app, resize, kind):
     assert app.client.peek("resize") == []
 
 
-def test_row_has_only_the_reference_of_stored_arguments(database, mortarmq_broker, tmp_path):
+@pytest.mark.parametrize("kind", ["task", "remote"])
+def test_row_has_only_the_reference_of_stored_arguments(database, mortarmq_broker, tmp_path, kind):
     with closing(App(store=DirectoryStore(tmp_path), inline_bytes=0)) as app, database.connect() as db:
-        app.task(lambda text: None, name="mail").options(connection=db).enqueue("secret")
+        getattr(app, kind)(lambda text: None, name="mail").options(connection=db).enqueue("secret")
+        assert app.client.get_topic("mail")["settings"]["inline_bytes"] == 0
     ((value,),) = database.select("value")
     assert (tmp_path / json.loads(value)["$stored"]).read_bytes() == b'{"text":"secret"}'
 

@@ -3,9 +3,12 @@
 import asyncio
 import json
 from contextlib import ExitStack, closing
+from dataclasses import dataclass
+from datetime import UTC, datetime
 from uuid import UUID
 
 import pytest
+from pydantic import BaseModel
 
 from mortarmq import Client, InvalidRequestError, UnreachableError
 from mortarmq.tasks import App, DirectoryStore, JobFailedError, TaskWorker, _remote, _topic, step
@@ -195,6 +198,40 @@ def test_sender_without_the_store_is_refused(create, web, deploy, tmp_path):
     assert web.client._run(read_signal(job.id, "default", "address"))["value"].keys() == {"$stored", "bytes"}
     assert SECRET not in json.dumps(messages(own))
     assert (workers.drain(), sent.result(0)) == (2, SECRET)
+
+
+def test_topic_has_the_limit_of_the_remote_that_creates_it(create, web, tmp_path):
+    job = remote_of(create(store=DirectoryStore(tmp_path), inline_bytes=0)).enqueue(1)
+    with pytest.raises(InvalidRequestError, match="`store` of the job's workers"):
+        web.job(job.id).signal("address", SECRET)
+
+    remote_of(create(store=DirectoryStore(tmp_path)), "other").enqueue(1)
+    assert web.client.get_topic("docs.other")["settings"].get("inline_bytes") is None, "its workers may have no store"
+
+
+@dataclass
+class Visit:
+    times: set[datetime]
+
+
+class Report(BaseModel):
+    visits: dict[str, list[Visit]]
+
+
+def test_naive_datetime_is_refused(web):
+    @web.remote
+    def book(at: datetime | None = None, report: Report | None = None, seats: dict[datetime, int] | None = None): ...
+
+    def calls_with(time):
+        report = Report(visits={"anna": [Visit({time})]})
+        return [{"at": time}, {"at": time.isoformat()}, {"report": report}, {"seats": {time: 1}}]
+
+    for arguments in calls_with(datetime(2030, 1, 2, 9)):
+        with pytest.raises(TypeError, match=f"the argument {min(arguments)} .* add a time zone"):
+            book.enqueue(**arguments)
+    for arguments in calls_with(datetime(2030, 1, 2, 9, tzinfo=UTC)):
+        book.enqueue(**arguments)
+    assert len(book.enqueued()) == 4
 
 
 def test_only_a_given_limit_undercuts_that_of_the_topic(create, deploy, tmp_path):

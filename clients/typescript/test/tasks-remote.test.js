@@ -1,7 +1,6 @@
 // Tasks whose functions are in another program.
 
 import assert from "node:assert/strict";
-import { createHash } from "node:crypto";
 import { test } from "node:test";
 
 import { App, directoryStore } from "mortarmq/tasks";
@@ -63,9 +62,9 @@ test("a remote job equals that of the task itself", async () => {
   }
 });
 
-test("a key leaves out the defaults of the worker's language", async () => {
+test("a key has the defaults that the workers have declared", async () => {
   const ocr = newFleet().web.remote("ocr");
-  const defaults = { lang: createHash("sha256").update('"en"').digest("hex").slice(0, 16) };
+  const defaults = { lang: "en" };
   const tasks = [{ topic: ocr.name, settings: { fair: true }, terms: { unique: true, defaults } }];
   const body = JSON.stringify({ worker: "python", phase: "start", tasks, create_topics: true });
   const headers = { "content-type": "application/json", "x-narad-client": "test" };
@@ -198,6 +197,12 @@ test("Python's marks of unset fields reach no function and no caller", async (t)
     await app.drain();
     assert.deepEqual([...seen, ...listed, await job.result()], Array(5).fill(plain));
   }
+});
+
+test("a topic has the inlineBytes of the remote task that creates it", async (t) => {
+  const { app } = newApp({ name: newName(), store: directoryStore(writeFiles(t, {})), inlineBytes: 0 });
+  const { id } = await app.remote("ask").enqueue(1);
+  await assert.rejects(new App(client, { name: app.name }).job(id).signal("go", "secret"), { code: "TOO_LARGE" });
 });
 
 test("the workers' inlineBytes decides which inputs need the store", async (t) => {

@@ -114,7 +114,8 @@ export function headersOf(task: string, options: TaskOptions): Record<string, st
 /** The settings that a task's options and its app's store give, under the broker's names. */
 export function settingsOf({ options, codec }: Target): Record<string, string | number | boolean> {
   // The first worker of a remote task can add priorities only to a topic with one partition.
-  if (!options) return { partitions: 1 };
+  // The app's default limit would send values to a store that the workers may lack.
+  if (!options) return { partitions: 1, ...(codec.hasOwnLimit && { inline_bytes: codec.inlineBytes }) };
 
   const settings: Record<string, string | number | boolean> = {};
   for (const [name, setting] of SETTINGS) {

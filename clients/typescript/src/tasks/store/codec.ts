@@ -77,6 +77,10 @@ export class Codec {
     return this.#inlineBytes ?? INLINE_BYTES;
   }
 
+  get hasOwnLimit(): boolean {
+    return this.#inlineBytes !== undefined;
+  }
+
   /** For a direct call, which has the same limits, and leaves nothing behind. */
   inMemory(): Codec {
     if (!this.#store) return this;
