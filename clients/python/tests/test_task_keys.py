@@ -126,9 +126,9 @@ def test_changed_default_loses_no_job(mortarmq_client):
         return app, app.task(render, unique=True)
 
     (_, old), (app, new) = release("en"), release("de")
-    jobs = [old.enqueue(7, "en"), new.enqueue(7, "de"), new.enqueue(7), new.enqueue(8, "en"), old.enqueue(8, "en")]
+    jobs = [old.enqueue(7, "en"), new.enqueue(7, "de"), new.enqueue(7), new.enqueue(8, "fr"), old.enqueue(8, "fr")]
     assert app.drain() == 3
-    assert [job.result(0) for job in jobs] == ["en", "de", "de", "en", "en"]
+    assert [job.result(0) for job in jobs] == ["en", "de", "de", "fr", "fr"]
 
 
 @pytest.mark.parametrize("base", [object, BaseModel])
@@ -158,17 +158,18 @@ def test_key_of_a_remote_has_the_default_that_it_leaves_to_the_worker(app, morta
 
     deploy(app)
     jobs = [render.enqueue(), remote.enqueue(), remote.enqueue("en"), remote.enqueue("de")]
-    texts = [f'["render",{{"language":"{it}"}}]' for it in ("en", "en", "en", "de")]
+    default = hashlib.sha256(b'"en"').hexdigest()[:32]
+    texts = [f'["render",{{"language":"{it}"}}]' for it in (default, default, default, "de")]
     assert [key_of(app, it) for it in jobs] == ["sha256:" + hashlib.sha256(it.encode()).hexdigest() for it in texts]
 
 
-def test_worker_declares_the_defaults_that_arrive_unchanged(app):
+def test_worker_declares_only_the_digests_of_its_defaults(app):
     deep = json.loads("[" * 150 + "]" * 150)
 
     @app.task(unique=True)
     def index(
         large: str = "é" * 5000,
-        first: str = "a" * 5000,
+        token: str = "secret",
         second: str = "b" * 5000,
         rounded: object = (2**53 + 1,),
         huge: int = 10**400,
@@ -181,8 +182,8 @@ def test_worker_declares_the_defaults_that_arrive_unchanged(app):
     ) -> None: ...
 
     deploy(app)
-    declared = {"first": "a" * 5000, "since": "2030-01-02T00:00:00.000Z", "ratio": 0.1}
-    assert app.client.get_topic("index")["terms"]["defaults"] == declared
+    declared = app.client.get_topic("index")["terms"]["defaults"]
+    assert (declared["token"], "log" in declared) == (hashlib.sha256(b'"secret"').hexdigest()[:32], False)
     assert key_of(app, index.enqueue()) == key_of(app, index.enqueue(second="b" * 5000))
 
 

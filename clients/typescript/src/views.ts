@@ -32,8 +32,8 @@ export interface Topic extends TopicSummary {
 export interface Terms {
   unique?: boolean;
   debounce_ms?: number;
-  /** The defaults that a derived key has in place of omitted arguments. */
-  defaults?: Record<string, unknown>;
+  /** The digests of the defaults, which a derived key has in place of omitted arguments. */
+  defaults?: Record<string, string>;
 }
 
 /** `produced = delivered + dropped + dlq + depth` in every response. */

@@ -1,6 +1,7 @@
 // Tasks whose functions are in another program.
 
 import assert from "node:assert/strict";
+import { createHash } from "node:crypto";
 import { test } from "node:test";
 
 import { App, directoryStore } from "mortarmq/tasks";
@@ -64,7 +65,7 @@ test("a remote job equals that of the task itself", async () => {
 
 test("a key has the defaults that the workers have declared", async () => {
   const ocr = newFleet().web.remote("ocr");
-  const defaults = { lang: "en" };
+  const defaults = { lang: createHash("sha256").update('"en"').digest("hex").slice(0, 32) };
   const tasks = [{ topic: ocr.name, settings: { fair: true }, terms: { unique: true, defaults } }];
   const body = JSON.stringify({ worker: "python", phase: "start", tasks, create_topics: true });
   const headers = { "content-type": "application/json", "x-narad-client": "test" };

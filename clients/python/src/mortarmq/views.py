@@ -29,8 +29,8 @@ class Terms(TypedDict, total=False):
 
     unique: bool
     debounce_ms: int
-    defaults: dict[str, Any]
-    """The defaults that a derived key has in place of omitted arguments."""
+    defaults: dict[str, str]
+    """The digests of the defaults, which a derived key has in place of omitted arguments."""
 
 
 class Topic(TopicSummary):

@@ -19,10 +19,10 @@ export interface Rules {
   codec: Codec;
   options: TaskOptions;
   /**
-   * The defaults that a derived key has in place of omitted members. A schema has none to offer: it does not tell a
-   * constant from a value that it computes in each call, such as the time, which would give each job its own key.
+   * The digests of the defaults, which a derived key has in place of omitted members. A schema has none to offer: it
+   * does not tell a constant from a value that it computes in each call, which would give each job its own key.
    */
-  defaults?: Record<string, unknown>;
+  defaults?: Record<string, string>;
   /** The most JSON that the topic of a remote task takes in a job. */
   inlineBytes?: number;
   /** Set for a remote task that no worker has declared yet. */

@@ -5,9 +5,18 @@ import { createHash } from "node:crypto";
 import { isObject } from "../checks.js";
 import { stringify } from "./json.js";
 
-/** @param defaults Those that the task's workers have declared. They stand in for the members that `payload` omits. */
-export function deriveKey(task: string, payload: unknown, defaults?: Record<string, unknown>): string {
-  return "sha256:" + sha256(canonical([task, defaults && isObject(payload) ? { ...defaults, ...payload } : payload]));
+/** @param defaults The digests of those that the task's workers have declared, by their names. */
+export function deriveKey(task: string, payload: unknown, defaults?: Record<string, string>): string {
+  return (
+    "sha256:" + sha256(canonical([task, defaults && isObject(payload) ? withDigests(payload, defaults) : payload]))
+  );
+}
+
+/** A member that has its default counts as its digest. Left out, it would match any later default too. */
+function withDigests(payload: object, defaults: Record<string, string>): object {
+  const isOwn = ([name, value]: [string, unknown]): boolean =>
+    !Object.hasOwn(defaults, name) || defaults[name] !== sha256(canonical(value)).slice(0, 32);
+  return { ...defaults, ...Object.fromEntries(Object.entries(payload).filter(isOwn)) };
 }
 
 export function sha256(data: string | Uint8Array): string {

@@ -12,7 +12,7 @@ from typing import Any, NamedTuple, NoReturn
 from .._handlers.checks import MAY_SKIP
 from .._signatures import annotations_of, signature_of
 from ..message import Publish
-from ._key import with_sorted_sets
+from ._key import digest_of, with_sorted_sets
 from ._plain import Convert, plain_converter, without_alias
 
 
@@ -95,13 +95,14 @@ class Codec:
         return self._convert(None, self._result.decode, result)
 
     @functools.cached_property
-    def encoded_defaults(self) -> dict[str, object]:
-        defaults = {}
+    def default_digests(self) -> dict[str, str]:
+        digests = {}
         for name, default in self._defaults.items():
             # No argument can equal a default that has no JSON form.
             with suppress(TypeError):
-                defaults[name] = with_sorted_sets(default, self._convert(name, self._parameters[name].encode, default))
-        return defaults
+                encoded = self._convert(name, self._parameters[name].encode, default)
+                digests[name] = digest_of(with_sorted_sets(default, encoded))
+        return digests
 
     def _check_call(self, args: tuple[object, ...], kwargs: Mapping[str, object], named: Mapping[str, object]) -> None:
         # `bind` takes longer than the conversion, and the usual call has each parameter exactly once.

@@ -119,9 +119,9 @@ class Definition:
         return Codec(self.name, self.function, self.provided.keys(), is_stable=self.terms.is_unique)
 
     @property
-    def key_defaults(self) -> Mapping[str, object]:
-        """The JSON of the defaults that a derived key has in place of omitted arguments."""
-        return self.codec.encoded_defaults
+    def key_defaults(self) -> Mapping[str, str]:
+        """The digests of the defaults, which a derived key has in place of omitted arguments."""
+        return self.codec.default_digests
 
     @property
     def holds_key(self) -> bool:
@@ -165,7 +165,7 @@ class Definition:
         """Identifies the arguments of a call, in any process and under any name of the task."""
         own = {name: it for name, it in arguments.items() if name not in self.provided}
         payload = self.codec.encode_arguments((), own, is_stable=True)
-        return derive_key("", without_defaults(payload, self.codec.encoded_defaults))
+        return derive_key("", without_defaults(payload, self.codec.default_digests))
 
     def _check_options(self) -> None:
         if unknown := self.options.keys() - TaskOptions.__annotations__.keys():

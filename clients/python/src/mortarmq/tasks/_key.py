@@ -20,14 +20,19 @@ def derive_key(task: str, payload: object) -> str:
     return "sha256:" + _sha256([task, payload])
 
 
-def key_of_job(task: str, payload: Mapping[str, object], defaults: Mapping[str, object]) -> str:
-    """Fills the defaults in. If it left them out, equal keys would mean other arguments once a default has changed."""
-    return derive_key(task, with_times_as_dates({**defaults, **payload}))
+def key_of_job(task: str, payload: Mapping[str, object], defaults: Mapping[str, str]) -> str:
+    """An argument that has its default counts as its digest. Left out, it would match any later default too."""
+    return derive_key(task, _with_times_as_dates({**defaults, **without_defaults(payload, defaults)}))
 
 
-def without_defaults(arguments: Mapping[str, object], defaults: Mapping[str, object]) -> dict[str, object]:
-    """Leaves out the arguments that equal their defaults. Both must have been encoded as stable."""
-    return {name: it for name, it in arguments.items() if name not in defaults or not _is_same(it, defaults[name])}
+def digest_of(value: object) -> str:
+    """A declaration has this in place of a default, which may be large or secret."""
+    return _sha256(_with_times_as_dates(value))[:32]
+
+
+def without_defaults(arguments: Mapping[str, object], defaults: Mapping[str, str]) -> dict[str, object]:
+    """Leaves out the arguments that have the digests of their defaults. They must have been encoded as stable."""
+    return {name: it for name, it in arguments.items() if name not in defaults or digest_of(it) != defaults[name]}
 
 
 def canonical(value: object) -> str:
@@ -57,14 +62,6 @@ def with_sorted_sets(value: object, encoded: Any) -> object:
     return encoded
 
 
-def with_times_as_dates(value: object) -> object:
-    if isinstance(value, _Time):
-        return _WHOLE_MILLISECONDS.sub(lambda match: f".{match[1] or '000'}Z", value)
-    if isinstance(value, dict):
-        return {name: with_times_as_dates(it) for name, it in value.items()}
-    return list(map(with_times_as_dates, value)) if isinstance(value, list) else value
-
-
 def _attributes(value: object, names: Iterable[str]) -> dict[str, object]:
     """By their names in JSON. A model may have aliases, and a dataclass no `__dict__`."""
     fields = getattr(type(value), "__pydantic_fields__", {})
@@ -72,8 +69,12 @@ def _attributes(value: object, names: Iterable[str]) -> dict[str, object]:
     return {name: getattr(value, own_names.get(name, name), None) for name in names}
 
 
-def _is_same(first: object, second: object) -> bool:
-    return canonical(with_times_as_dates(first)) == canonical(with_times_as_dates(second))
+def _with_times_as_dates(value: object) -> object:
+    if isinstance(value, _Time):
+        return _WHOLE_MILLISECONDS.sub(lambda match: f".{match[1] or '000'}Z", value)
+    if isinstance(value, dict):
+        return {name: _with_times_as_dates(it) for name, it in value.items()}
+    return list(map(_with_times_as_dates, value)) if isinstance(value, list) else value
 
 
 def _sha256(value: object) -> str:

@@ -34,7 +34,7 @@ class Remote(Definition):
             self.settings["inline_bytes"] = storage.inline_bytes
         self.read_at = -math.inf
         """When this process has last read the topic, or has failed to read it again."""
-        self._defaults: Mapping[str, object] = {}
+        self._defaults: Mapping[str, str] = {}
         self._inline_bytes = VALUE_BYTES_MAX
         self._may_be_foreign = not app_name and "." in self.name
 
@@ -46,7 +46,7 @@ class Remote(Definition):
 
     @property
     @override
-    def key_defaults(self) -> Mapping[str, object]:
+    def key_defaults(self) -> Mapping[str, str]:
         return self._defaults
 
     @property

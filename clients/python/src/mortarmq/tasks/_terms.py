@@ -1,17 +1,11 @@
 """The options of a task that decide how its jobs are stored. A worker declares them, so that a remote can read them."""
 
-import json
 from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any
 
 from .. import views
 from .._durations import milliseconds
-from ._key import with_times_as_dates
-
-_DEFAULTS_BYTES_MAX = 6 * 1024
-"""The broker takes 8 KiB of terms, in its own notation of numbers."""
-_DEPTH_MAX = 32
 
 
 @dataclass(frozen=True, slots=True)
@@ -38,13 +32,13 @@ class Terms:
             is_declared="terms" in topic,
         )
 
-    def to_declare(self, defaults: Mapping[str, object]) -> views.Terms:
+    def to_declare(self, defaults: Mapping[str, str]) -> views.Terms:
         """Leaves out those that are settings of the topic."""
         declared: views.Terms = {}
         if self.is_unique:
             declared["unique"] = True
-        if declarable := _declarable(defaults):
-            declared["defaults"] = declarable
+        if defaults:
+            declared["defaults"] = dict(defaults)
         if self.debounce:
             declared["debounce_ms"] = milliseconds("debounce", self.debounce)
         return declared
@@ -82,24 +76,3 @@ class Terms:
     def headers(self, task: str, key: str | None) -> dict[str, str]:
         """The headers of a job with this key. They say whether it can be superseded, whatever is deployed later."""
         return {"mortarmq-unique" if self.is_unique else "mortarmq-distinct": task} if key else {}
-
-
-def _declarable(defaults: Mapping[str, object]) -> dict[str, object]:
-    """Without a default, a remote that omits the argument derives another key. That costs a run, but never a job."""
-    declared: dict[str, object] = {}
-    for name, default in defaults.items():
-        if _arrives_unchanged(default) and len(json.dumps(declared | {name: default})) <= _DEFAULTS_BYTES_MAX:
-            declared[name] = with_times_as_dates(default)
-    return declared
-
-
-def _arrives_unchanged(value: object, depth: int = 0) -> bool:
-    """Other parsers round long numbers, and that of the broker refuses deep JSON and half a surrogate pair."""
-    if isinstance(value, dict | list):
-        parts = [*value, *value.values()] if isinstance(value, dict) else value
-        return depth < _DEPTH_MAX and all(_arrives_unchanged(it, depth + 1) for it in parts)
-    if isinstance(value, str):
-        return value.encode(errors="replace").decode() == value
-    if isinstance(value, float) and value:
-        return 1e-7 <= abs(value) < 1e14 and float(f"{value:.15g}") == value
-    return not isinstance(value, int) or abs(value) < 2**53
