@@ -1,4 +1,4 @@
-"""100,000 schedules on three nodes, of which 20,000 are due in the second in which the leader is killed."""
+"""100,000 schedules on three nodes, of which 20,000 are due in the second in which the leader is killed. Then they move."""
 
 import re
 import time
@@ -58,11 +58,13 @@ def test_each_occurrence_is_published_once_through_a_failover(tmp_path):
         leader.kill()
         client.set_schedule("tick", "changed", "new", interval=1)
         client.delete_schedule("tick", "deleted")
-        old = sum(message.json() == "old" for message in client.peek("tick", limit=10_000))
+        old = sum(message.value == b"old" for message in client.peek("tick", limit=10_000))
 
         until(lambda: stored(client, "digest") >= DUE, timeout_s=120)
         print(f"the last job was {time.time() - due_at:.1f} s late; the schedules took {growth} MiB")
         cluster.heal()
+        cluster.add_shard()
+        cluster.move("digest")
         cluster.fail_over()
 
         jobs = client.peek("digest", limit=2 * DUE)
@@ -70,5 +72,5 @@ def test_each_occurrence_is_published_once_through_a_failover(tmp_path):
         assert {job.headers["mortarmq-scheduled-at"] for job in jobs} == {str(due_at * 1000)}
         assert Counter(it["published"] for it in client.schedules("digest")) == {0: SCHEDULES - DUE, 1: DUE}
 
-        ticks = Counter(message.json() for message in client.peek("tick", limit=10_000))
-        assert (ticks["old"], ticks["new"] > 0) == (old, True)
+        ticks = Counter(message.value for message in client.peek("tick", limit=10_000))
+        assert (ticks[b"old"], ticks[b"new"] > 0) == (old, True)
