@@ -77,7 +77,7 @@ fn topology_rejects_before_any_change() {
         (FILE.replace("ttl_ms", "ttl"), "unknown field `ttl`"),
         (FILE.replace("ttl_ms", "priority = 5\nttl_ms"), "priority 5 needs a topic"),
         (FILE.replace("cron =", "partition = 99\ncron ="), "partition 99 does not exist"),
-        (FILE.replace("sweep", "'a b'"), "schedule name"),
+        (FILE.replace("sweep", "'..'"), "the name of a schedule"),
         (format!("[topics.orders]\nschema = '{{\"type\": \"object\"}}'{FILE}"), "schedule orders/sweep: "),
     ] {
         let done = topology(&broker, "apply", &file);
