@@ -1,4 +1,4 @@
-"""100,000 schedules on three nodes, of which 20,000 are due in the second in which the leader is killed. Then they move."""
+"""100,000 schedules on three nodes, of which 20,000 are due when the leader is killed. Then their topic moves."""
 
 import re
 import time
