@@ -63,8 +63,10 @@ def test_signal_output_and_store(tasks, configure, signals, unsent, tmp_path, bl
     assert [it.value for it in job.events() if it.type == "output"] == ["xxxxx"]
 
 
-def test_an_async_task_emits(tasks, queues):
-    job = tasks.speak.get_backend().job(tasks.speak.enqueue("word").id)
+@pytest.mark.parametrize("name", ["speak", "speak_atomically"])
+def test_a_task_emits(tasks, queues, name):
+    task = getattr(tasks, name)
+    job = task.get_backend().job(task.enqueue("word").id)
     queues.drain()
     assert [it.value for it in job.events() if it.type == "output"] == ["word"]
 

@@ -4,17 +4,19 @@ import asyncio
 import functools
 import itertools
 import json
+import sqlite3
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import closing, suppress
+from contextlib import closing, contextmanager, suppress
 from datetime import date
 
 import httpx
 import pytest
+from opentelemetry.trace import NoOpTracer
 
 from harness import until
-from mortarmq import Client, InvalidRequestError, NotFoundError
+from mortarmq import Client, InvalidRequestError, NotFoundError, sqlite
 from mortarmq._coroutines import complete
 from mortarmq.tasks import App, JobEvent, Reject, current_job, step
 from mortarmq.tasks._status import read_saved
@@ -187,17 +189,13 @@ def test_output_after_its_step_or_job_is_dropped(app):
     assert stream(handle) == [("second", "own")]
 
 
+@contextmanager
+def managed():
+    yield
+
+
 def decorated(function):
-    """Calls the function again through other code, as a decorator for retries does."""
-
-    def attempt(*args):
-        return function(*args)
-
-    @functools.wraps(function)
-    def wrapper(*args):
-        return attempt() or attempt(*args)
-
-    return wrapper
+    return functools.wraps(function)(lambda *args: function(*args))
 
 
 class Speaker:
@@ -208,7 +206,7 @@ class Speaker:
         await asyncio.sleep(0)
         step.emit(word)
 
-    __call__ = decorated(lambda *args: step.emit(args[1]) if args else None)
+    __call__ = managed()(say)
 
 
 def in_pool(word):
@@ -216,15 +214,18 @@ def in_pool(word):
         pool.submit(step.emit, word).result()
 
 
-def test_the_function_of_a_step_or_task_reads_emit_in_any_form(app):
+def test_the_function_of_a_step_or_task_reads_emit_in_any_form(app, tmp_path):
     forms = {
         "method": [Speaker().say],
         "async": [Speaker().asay],
         "object": [Speaker()],
         "partial": [functools.partial(Speaker.say, Speaker())],
-        "decorated": [decorated(decorated(say))],
+        "managed": [managed()(managed()(say))],
+        "traced": [NoOpTracer().start_as_current_span("say")(Speaker().asay)],
+        "wrapper": [functools.wraps(say)(lambda word: say(word, emit=step.emit))],
         "cached": [functools.lru_cache(0)(say)],
         "lambda": [lambda word: say(word, emit=step.emit)],
+        "decorated": [lambda word: decorated(lambda emit: emit(word))(step.emit)],
         "thread": [asyncio.to_thread, say],
         "pool": [in_pool],
     }
@@ -238,22 +239,28 @@ def test_the_function_of_a_step_or_task_reads_emit_in_any_form(app):
     def plain(word: str) -> None:
         step.emit(word)
 
+    @app.task
+    @sqlite.idempotent(lambda: sqlite3.connect(tmp_path / "db"), scope="test", key=lambda word: word)
+    def once(word: str, db) -> None:
+        step.emit(word)
+
     asyncio.run(job())
     plain("direct")
-    handles = [job.enqueue(), plain.enqueue("word")]
+    handles = [job.enqueue(), plain.enqueue("word"), once.enqueue("word")]
     app.drain()
-    assert [sorted(stream(it)) for it in handles] == [[(it, it) for it in sorted(forms)], [(None, "word")]]
+    assert [sorted(stream(it)) for it in handles] == [[(it, it) for it in sorted(forms)], *[[(None, "word")]] * 2]
 
 
 @pytest.mark.parametrize(
     "function",
     [
         lambda: say("word"),
-        decorated(lambda: say("word")),
+        managed()(lambda: say("word")),
+        decorated(lambda: step.emit("word")),
         lambda: asyncio.run(Speaker().asay("word")),
         lambda: asyncio.run(asyncio.to_thread(say, "word")),
     ],
-    ids=["helper", "helper of a decorated function", "task", "thread"],
+    ids=["helper", "helper of a managed function", "decorated", "task", "thread"],
 )
 def test_no_other_code_can_read_emit(app, caplog, function):
     handle = app.task(lambda: step.run("a", function), name="job").enqueue()
@@ -382,6 +389,34 @@ def test_the_leader_of_a_batch_gets_no_output_of_another_job(app, serve, way, na
         assert (refusals, [stream(it) for it in jobs]) == ([None], [[], [(name, "bob")]])
     else:
         assert ([stream(it) for it in jobs], "on_token=step.emit" in str(refusals)) == ([[], []], True)
+
+
+@pytest.mark.parametrize("way", ["step", "task", "coroutine", "managed"])
+def test_a_batching_decorator_gives_its_leader_no_output_of_another_job(app, way):
+    waiting = ["bob"]
+
+    def batched(function):
+        @functools.wraps(function)
+        def lead(user):
+            waiting.append(user)
+            return function(waiting.pop(0))
+
+        return lead
+
+    def answer(user: str) -> None:
+        step.emit(user)
+
+    async def aanswer(user: str) -> None:
+        step.emit(user)
+
+    async def chat(user: str) -> None:
+        await step.arun("a", functions[way], user)
+
+    functions = {"step": batched(answer), "coroutine": batched(aanswer), "managed": managed()(batched(answer))}
+    handle = app.task(batched(answer) if way == "task" else chat, name="chat").enqueue("alice")
+    with pytest.raises(Reject, match="pass it on"):
+        app.drain()
+    assert stream(handle) == []
 
 
 def test_a_stopped_job_does_not_raise_in_a_shared_thread(app, serve):

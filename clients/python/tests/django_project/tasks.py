@@ -54,6 +54,12 @@ def ask(question):
 
 
 @task
+@transaction.atomic
+def speak_atomically(word):
+    step.emit(word)
+
+
+@task
 async def speak(word):
     step.emit(word)
 

@@ -292,7 +292,8 @@ if TYPE_CHECKING:
         readers get a `reset` for its output. The value can be JSON or any type that an argument can have.
 
         Read `step.emit` in the body of the step's or task's own function, which binds it to the job and the step. Pass
-        it on from there to any other function, callback or thread. If it is read anywhere else, it raises `Reject`.
+        it on from there to any other function, callback or thread. If it is read anywhere else, it raises `Reject`,
+        as it does below a decorator that could call the function for another job.
         """
 
 else:

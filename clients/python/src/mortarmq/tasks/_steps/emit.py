@@ -9,10 +9,10 @@ import dis
 import functools
 import inspect
 import sys
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Mapping
 from contextvars import ContextVar
 from traceback import walk_stack
-from types import CodeType, FrameType
+from types import CodeType, FrameType, FunctionType, MethodType
 from typing import Any, NoReturn
 
 from ...errors import Reject
@@ -24,9 +24,11 @@ from .output import encode_output
 
 _LOAD_ATTR = dis.opmap["LOAD_ATTR"]
 _UNKNOWN_JOB = (
-    "step.emit can be read only in the body of the function of a step or task; "
-    "pass it on from there, as in `model.stream(prompt, on_token=step.emit)`"
+    "step.emit can be read only in the body of the function of a step or task, and not below a decorator that could "
+    'call it for another job; pass it on, as in `step.run("answer", lambda: answer(prompt, on_token=step.emit))`'
 )
+_PASS_THROUGH_MODULES = ("mortarmq.", "contextlib.", "opentelemetry.util._decorator.")
+"""Their decorators make only the call that they were given. On the stack, any other looks the same as a batcher."""
 _own_call: ContextVar[OwnCall | None] = ContextVar("mortarmq_own_call", default=None)
 
 
@@ -98,10 +100,10 @@ class OwnCall:
         _own_call.set(self._outer)
 
     def is_body(self, frame: FrameType) -> bool:
-        """Whether the frame is that of this very call. Only decorators may lie between it and the caller."""
-        layers = [*_layers_of(self._function)]
-        inside = [it.f_code for it in self.frames_to(frame)]
-        return frame.f_code in layers and inside.count(frame.f_code) == 1 and (len(inside) == 1 or len(layers) > 1)
+        """Whether the frame is that of this very call. Only pass-through decorators may lie above it."""
+        if frame.f_code is not _code_of(self._function) or not (frames := self.frames_to(frame)):
+            return False
+        return all(_is_pass_through(it.f_globals) for it in frames[1:])
 
     def frames_to(self, frame: FrameType) -> list[FrameType]:
         """Those through which this call has reached the frame, including that one. It is empty for any other frame."""
@@ -132,16 +134,21 @@ def _call_on_thread(step: OpenStep, function: Callable[..., object], /, *args: o
         return function(*args, **kwargs)
 
 
-def _layers_of(function: Any) -> Iterator[CodeType | None]:
-    """The code of a callable and of each that it wraps. That of a decorator which is no function is `None`."""
-    if isinstance(function, functools.partial):
-        yield from _layers_of(function.func)
-    elif inspect.ismethod(function):
-        yield from _layers_of(function.__func__)
-    elif (wrapped := getattr(function, "__wrapped__", None)) is not None:
-        yield function.__code__ if inspect.isfunction(function) else None
-        yield from _layers_of(wrapped)
-    elif inspect.isfunction(function):
-        yield function.__code__
-    elif callable(function) and not inspect.ismethoddescriptor(call := type(function).__call__):
-        yield from _layers_of(call)
+def _code_of(function: Any) -> CodeType | None:
+    """The code that a callable runs, below any pass-through decorators."""
+    # A proxy can pass `isinstance` for the function that it wraps.
+    kind = type(function)
+    if kind is functools.partial:
+        return _code_of(function.func)
+    if kind is MethodType:
+        return _code_of(function.__func__)
+    if kind is FunctionType:
+        is_wrapper = hasattr(function, "__wrapped__") and _is_pass_through(function.__globals__)
+        return _code_of(function.__wrapped__) if is_wrapper else function.__code__
+    if kind is functools._lru_cache_wrapper:
+        return _code_of(function.__wrapped__)
+    return _code_of(kind.__call__) if type(kind.__call__) is FunctionType else None
+
+
+def _is_pass_through(module: Mapping[str, Any]) -> bool:
+    return f"{module.get('__name__')}.".startswith(_PASS_THROUGH_MODULES)
