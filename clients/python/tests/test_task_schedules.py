@@ -1,6 +1,7 @@
 """The schedules that a program sets at run time."""
 
 import asyncio
+import shutil
 from contextlib import closing
 from datetime import UTC, date, datetime
 from zoneinfo import ZoneInfo
@@ -8,7 +9,7 @@ from zoneinfo import ZoneInfo
 import pytest
 
 from mortarmq import Client, ConflictError, OutcomeUnknownError, UnreachableError, _operations
-from mortarmq.tasks import App, DirectoryStore, TaskWorker, schedule
+from mortarmq.tasks import App, DirectoryStore, Reject, TaskWorker, schedule
 
 # No occurrence can fall into a test.
 DISTANT = f"0 9 1 {(datetime.now(UTC).month + 5) % 12 + 1} *"
@@ -77,15 +78,34 @@ def test_scheduled_job_equals_an_enqueued_one(mortarmq_broker, tmp_path, task, o
 
         app.client.run_schedule("digest", "anna")
         job = enqueuer.enqueue("anna")
-        scheduled, enqueued = (it.view["message"] for it in app.jobs(task=digest))
-        for name in ("payload", "key", "priority"):
+        enqueued, scheduled = (it.view["message"] for it in app.jobs(task=digest))
+        for name in ("key", "priority"):
             assert scheduled.get(name) == enqueued.get(name)
         assert sorted(map(str, scheduled["headers"])) == sorted(map(str, enqueued["headers"]))
-        assert "$stored" in scheduled["payload"]
+        assert scheduled["payload"] == enqueued["payload"] | {"$stored": f"_schedules/{enqueued['payload']['$stored']}"}
 
         assert digest.get_schedule("anna").arguments == {"user": "anna"}
         app.drain()
         assert job.result(0) == "anna"
+
+
+def test_stored_arguments_outlast_the_expiry_but_not_an_erasure(mortarmq_broker, tmp_path):
+    with closing(App(name="shop", store=DirectoryStore(tmp_path), inline_bytes=0)) as app:
+        digest = digest_of(app)
+        digest.options(key="42").enqueue("anna")
+        digest.options(key="42").schedule("anna", DISTANT, "UTC", "anna")
+        app.drain()
+        shutil.rmtree(tmp_path / "shop")
+
+        app.client.run_schedule(digest.name, "anna")
+        (job,) = digest.list_jobs()
+        assert (app.drain(), app.job(job.view["id"]).result(0)) == (1, "anna")
+
+        app.client.publish(digest.name, job.view["message"]["payload"], key="43")
+        with pytest.raises(Reject, match="outside the prefix"):
+            app.drain()
+        app.store.erase(key="42")
+        assert [it for it in tmp_path.rglob("*") if it.is_file()] == []
 
 
 def test_refusals(app):

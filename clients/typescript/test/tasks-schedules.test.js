@@ -1,6 +1,7 @@
 // The schedules of a task that are set at run time.
 
 import assert from "node:assert/strict";
+import { rmSync } from "node:fs";
 import { test } from "node:test";
 
 import { Client } from "mortarmq";
@@ -81,9 +82,31 @@ test("a scheduled job equals an enqueued one", async (t) => {
   await client.runSchedule(digest.name, "ann");
   const scheduled = await readMessage();
   await digest.enqueue("secret", options);
-  assert.deepEqual(scheduled, await readMessage());
+  const enqueued = await readMessage();
+  enqueued.payload.$stored = `_schedules/${enqueued.payload.$stored}`;
+  assert.deepEqual(scheduled, enqueued);
   assert.doesNotMatch(JSON.stringify(await client.schedules(digest.name)), /secret/);
   assert.equal((await digest.getSchedule("ann")).input, "secret");
+});
+
+test("the stored input of a schedule outlasts the expiry, but not an erasure", async (t) => {
+  const root = writeFiles(t, {});
+  const { app } = newApp({ name: newName(), store: directoryStore(root), inlineBytes: 0 });
+  const digest = app.task("digest", (input) => input);
+  await digest.enqueue("secret", { key: "42" });
+  await digest.schedule("ann", "secret", { ...YEARLY, key: "42" });
+  await app.drain();
+  rmSync(`${root}/${app.name}`, { recursive: true });
+
+  await client.runSchedule(digest.name, "ann");
+  const [{ view }] = await Array.fromAsync(digest.listJobs());
+  await app.drain();
+  assert.equal(await app.job(view.id).result(), "secret");
+
+  await client.publish(digest.name, view.message.payload, { key: "43" });
+  await assert.rejects(app.drain(), { name: "Reject", message: /is outside of/ });
+  await app.store.erase({ key: "42" });
+  assert.match((await digest.getSchedule("ann")).inputError, /is missing/);
 });
 
 test("a schedule refuses what it cannot honor", async () => {

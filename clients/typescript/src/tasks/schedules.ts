@@ -7,8 +7,10 @@ import { NotFoundError, OutcomeUnknownError } from "../errors.js";
 import { path, send } from "../request.js";
 import { readTags, TAGS_HEADER } from "../tags.js";
 import type { Schedule } from "../views.js";
+import { UPLOAD } from "./encoder.js";
 import { inputOf, type Decoded } from "./listing.js";
 import type { Producer } from "./producer.js";
+import { forSchedule } from "./store/codec.js";
 import type { EnqueueOptions, Target } from "./task.js";
 import { isTopicMissing, unlessMissing } from "./topic.js";
 
@@ -60,6 +62,7 @@ export async function setSchedule(
   }
 
   const job = encoder.encode(payload, options);
+  if (job[UPLOAD]) ({ json: job.value, upload: job[UPLOAD] } = forSchedule(job[UPLOAD]));
   const { value, key, headers, ttlMs, priority } = job;
   const view = await producer.publishMany(client, [job], () =>
     client.setSchedule(task.name, storedName, value, { cron, timeZone, key, headers, ttlMs, priority }),

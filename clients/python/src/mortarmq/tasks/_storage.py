@@ -27,7 +27,9 @@ THREADS_MAX = 16
 """The calls of a store that one job or enqueue makes at once."""
 _INLINE_BYTES = 65_536
 _STORED_BYTES_MAX = 256 << 20
-_PATH = re.compile(r"[^/]+/(_|[0-9a-f]{64})/[0-9a-f]{64}")
+_SCHEDULES = "_schedules/"
+"""Precedes the paths of schedules' arguments. They are put only once, so the expiry of `APP/` must not cover them."""
+_PATH = re.compile(rf"(?:{_SCHEDULES})?(?P<owner>[^/]+/(_|[0-9a-f]{{64}})/)[0-9a-f]{{64}}")
 
 
 class StoreError(UnavailableError):
@@ -84,7 +86,7 @@ class Storage:
         with self._using_store("read from") as store:
             # A producer could otherwise make a job read the values of another customer.
             prefix = prefix or self._app_prefix
-            is_own = isinstance(path, str) and _PATH.fullmatch(path) and path.startswith(prefix)
+            is_own = isinstance(path, str) and (parts := _PATH.fullmatch(path)) and parts["owner"].startswith(prefix)
             data = store.get(path) if is_own else None
         if not is_own:
             raise Reject(f"the stored value {str(path)[:200]!r} is outside the prefix {prefix}")
@@ -104,6 +106,7 @@ class Storage:
             raise ValueError("an empty key cannot be erased, because it stands for all jobs without a key")
         with self._using_store("erase from") as store:
             store.erase(self.prefix_of(key))
+            store.erase(_SCHEDULES + self.prefix_of(key))
 
     @contextmanager
     def _using_store(self, action: str) -> Iterator[Store]:
@@ -113,6 +116,15 @@ class Storage:
             yield self.store
         except Exception as error:
             raise StoreError(f"cannot {action} the store: {summarize(error)}") from error
+
+
+def for_schedule(packed: object, blobs: Blobs) -> object:
+    """Moves packed arguments, in their reference and in `blobs`, to a path that does not expire."""
+    if not is_reference(packed):
+        return packed
+    path = _SCHEDULES + packed["$stored"]
+    blobs[path] = blobs.pop(packed["$stored"])
+    return packed | {"$stored": path}
 
 
 def wrap(value: object) -> object:

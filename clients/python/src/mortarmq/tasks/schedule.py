@@ -16,7 +16,7 @@ from ..errors import NotFoundError, OutcomeUnknownError
 from ..message import Outgoing, check_str, decode_text
 from ._definition import Definition
 from ._options import job_options, publish_options
-from ._storage import Blobs
+from ._storage import Blobs, for_schedule
 from ._topic import read_terms, store
 from .listing import Payload, decode_arguments, unpack_payload
 
@@ -72,7 +72,7 @@ def set_schedule(
         raise TypeError(f"{task.name}: a schedule cannot delay its jobs, so a debounced task cannot have one")
 
     blobs: Blobs = {}
-    message = Outgoing(task.pack(payload, options.get("key"), blobs), **options)
+    message = Outgoing(for_schedule(task.pack(payload, options.get("key"), blobs), blobs), **options)
     body = schedules.encode_schedule(message, cron=cron, time_zone=time_zone)
     view = yield from store(task, message.priority or 0, lambda: schedules.put(task.name, stored_name, body), blobs)
     return _schedule(task, view, encode_json(payload).encode(), message.key or None, list(given.get("tags", ())))

@@ -87,7 +87,7 @@ class AppStore:
         self._storage = storage
 
     def erase(self, *, key: str) -> None:
-        """Deletes the stored values of all jobs with this key. Cancel those first, since a running one can add more."""
+        """Deletes the stored values of this key's jobs and schedules. End those first, since a job can add more."""
         self._storage.erase(key)
 
     async def aerase(self, *, key: str) -> None:

@@ -117,8 +117,7 @@ export class Codec {
       throw new InvalidRequestError(`the value has ${bytes.length} bytes of JSON, and the limit is ${STORED_MAX}`);
     }
 
-    const path = this.#prefixOf(owner) + sha256(bytes);
-    return { json: { $stored: path, bytes: bytes.length }, upload: { path, bytes } };
+    return referTo(this.#prefixOf(owner) + sha256(bytes), bytes);
   }
 
   /** Skips the uploads that an earlier call has finished. */
@@ -141,7 +140,8 @@ export class Codec {
 
     // A producer can forge a reference, such as to the value of another tenant.
     const prefix = owner ? this.#prefixOf(owner) : `${this.#app}/`;
-    if (typeof path !== "string" || !PATH.test(path) || (this.#store && !path.startsWith(prefix))) {
+    const actual = typeof path === "string" ? PATH.exec(path)?.groups?.owner : undefined;
+    if (typeof path !== "string" || !actual || (this.#store && !actual.startsWith(prefix))) {
       throw new Refusal(`the stored value ${JSON.stringify(path).slice(0, 200)} is outside of ${prefix}`);
     }
 
@@ -164,7 +164,8 @@ export class Codec {
   }
 
   async erase(key: string): Promise<void> {
-    await this.#use((store) => store.erase(this.#prefixOf({ key })));
+    const prefix = this.#prefixOf({ key });
+    for (const it of [prefix, SCHEDULES + prefix]) await this.#use((store) => store.erase(it));
   }
 
   #prefixOf({ key }: Owner): string {
@@ -199,6 +200,15 @@ export function wrap(value: unknown): unknown {
   return isPacked(value) ? { $stored: null, value } : value;
 }
 
+/** Moves the stored input of a schedule to a path that does not expire. */
+export function forSchedule(upload: Upload): { json: Packed; upload: Upload } {
+  return referTo(SCHEDULES + upload.path, upload.bytes);
+}
+
+function referTo(path: string, bytes: Buffer): { json: Packed; upload: Upload } {
+  return { json: { $stored: path, bytes: bytes.length }, upload: { path, bytes } };
+}
+
 /** Calls a store for each item, with a limited number at once. The first failure ends that. */
 export async function inParallel<T>(items: readonly T[], call: (item: T) => Promise<void>): Promise<void> {
   // A generator, unlike the iterator of an array, ends for all loops when one leaves it.
@@ -226,6 +236,8 @@ function checkOptions({ store, inlineBytes }: StoreOptions): void {
 export const PARALLEL_MAX = 16;
 /** Stands for an app without a name, or a job without a key. */
 const NONE = "_";
-const PATH = /^[\w-][\w.-]*\/(_|[\da-f]{64})\/[\da-f]{64}$/;
+/** Precedes the paths of schedules' inputs. They are put only once, so the expiry of `APP/` must not cover them. */
+const SCHEDULES = "_schedules/";
+const PATH = new RegExp(String.raw`^(${SCHEDULES})?(?<owner>[\w-][\w.-]*/(_|[\da-f]{64})/)[\da-f]{64}$`);
 const INLINE_BYTES = 65_536;
 const STORED_MAX = 256 * 2 ** 20;
