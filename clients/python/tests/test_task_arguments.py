@@ -13,7 +13,7 @@ from uuid import UUID, uuid4
 from zoneinfo import ZoneInfo
 
 import pytest
-from pydantic import BaseModel, ConfigDict, Field, PlainSerializer, PlainValidator, SecretStr
+from pydantic import BaseModel, ConfigDict, Field, PlainSerializer, PlainValidator, SecretStr, TypeAdapter
 
 from mortarmq import Client
 from mortarmq.tasks import App, JobFailedError, ResultUnavailableError, TaskWorker
@@ -52,6 +52,31 @@ class Savings(Account):
 
 class Opaque:
     pass
+
+
+class Item(BaseModel):
+    """Its schema shows which values survive JSON, so they are not decoded to compare them."""
+
+    name: str = "a"
+    count: int = Field(1, gt=0, alias="n")
+    price: float | None = None
+    sizes: dict[str, list[int]] = {}
+
+
+class Gift(Item):
+    pass
+
+
+class Shouted(Item):
+    model_config = ConfigDict(str_to_upper=True)
+
+
+class Hidden(Item):
+    name: str = Field("a", exclude=True)
+
+
+class Renamed(Item):
+    name: str = Field("a", serialization_alias="title")
 
 
 Size = enum.IntEnum("Size", "SMALL")
@@ -125,6 +150,17 @@ def test_values_keep_their_types(app):
         (Account, Account(details={1: 2}), "would arrive"),
         (list[Account], [Savings()], "would arrive"),
         (Account, Account(note="private"), "would arrive"),
+        (list[float | None], [1.0, math.inf], "cannot represent"),
+        (list[int | None], [1, True], "expected int"),
+        (list[Item], [Item(), Gift()], "Gift would arrive as a different Item"),
+        (list[Item], [Item(), Item(price=math.inf)], "float would arrive"),
+        (list[Item], [Item(), Item.model_construct(n=0)], "greater than 0"),
+        (Item, Item(name="\ud800"), "surrogate"),
+        (Item, Item(sizes={"mortarmq_unset": []}), "would arrive"),
+        (Item, Item.model_validate({"color": "red"}, extra="allow"), "would arrive"),
+        (Shouted, Shouted(), "str would arrive"),
+        (Hidden, Hidden(name="b"), "str would arrive"),
+        (Renamed, Renamed(name="b"), "str would arrive"),
     ],
     ids=lambda it: it if isinstance(it, str) else "",
 )
@@ -290,6 +326,15 @@ def test_partial_model_stays_partial(app):
     for sent, arrived in zip([*patches, patches[0]], [*seen, job.result(0)], strict=True):
         assert arrived.model_dump(exclude_unset=True) == sent.model_dump(exclude_unset=True)
         assert arrived.model_dump() == sent.model_dump()
+
+
+def test_models_of_a_simple_schema_are_not_decoded_to_check_them(app, monkeypatch):
+    items = [Item(), Item(name="é", n=2, price=0.1, sizes={"eu": [42]}), Item(price=None)]
+    with monkeypatch.context() as patch:
+        patch.delattr(TypeAdapter, "validate_json")
+        job = identity_task(app, list[Item]).enqueue(items)
+    app.drain()
+    assert [(it, it.model_fields_set) for it in job.result(0)] == [(it, it.model_fields_set) for it in items]
 
 
 def test_partial_model_that_would_arrive_complete_is_refused(app):

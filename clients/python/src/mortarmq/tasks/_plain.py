@@ -11,6 +11,9 @@ from typing import Any, Literal, TypeAliasType, get_args, get_origin
 type Convert = Callable[[Any], Any]
 """Returns a copy that shares no container with its argument, or raises `ValueError`."""
 
+_ALWAYS_VALID = frozenset({NoneType, bool, int, str})
+"""The types of which JSON holds every value. `float` is missing because of `nan` and `inf`."""
+
 
 def without_alias(annotation: Any) -> Any:
     """The type that the name from a `type` statement stands for. Any other annotation stays as it is."""
@@ -57,13 +60,26 @@ def plain_converter(annotation: Any, aliases: tuple[tuple[object, Convert], ...]
         members = [convert for it in arguments if (convert := plain_converter(it, aliases))]
         return functools.partial(_union, annotation, members) if len(members) == len(arguments) else None
     if origin in (list, Sequence):
-        item = plain_converter(arguments[0] if arguments else Any, aliases)
-        return item and functools.partial(_list, item)
+        (value, *_) = arguments or (Any,)
+        item = plain_converter(value, aliases)
+        return item and functools.partial(_list, item, _kept_types(value))
     if origin in (dict, Mapping):
         key, value = arguments or (str, Any)
         item = plain_converter(value, aliases) if without_alias(key) in (str, Any) else None
-        return item and functools.partial(_dict, item)
+        return item and functools.partial(_dict, item, _kept_types(value))
     return None
+
+
+def _kept_types(annotation: Any) -> frozenset[type]:
+    """The types whose values the annotation's converter returns as they are, so that a container can skip the call."""
+    meaning = without_alias(annotation)
+    if meaning is Any or meaning is object:
+        return _ALWAYS_VALID
+
+    members = get_args(meaning) if isinstance(meaning, UnionType) else (meaning,)
+    kept = frozenset(it for it in _ALWAYS_VALID if it in members)
+    # A `float` behind an alias may come first, and change a large `int`.
+    return kept - {int} if any(without_alias(it) is not it for it in members) else kept
 
 
 def _alias_converter(alias: object, meaning: object, aliases: tuple[tuple[object, Convert], ...]) -> Convert | None:
@@ -80,14 +96,16 @@ def _alias_converter(alias: object, meaning: object, aliases: tuple[tuple[object
 
 
 def _any(value: object) -> object:
-    if value is None or isinstance(value, str | int):
-        return value
     if isinstance(value, float):
         return _float(value)
-    if isinstance(value, list | tuple):
-        return _list(_any, value)
+    if isinstance(value, dict):
+        return _dict(_any, _ALWAYS_VALID, value)
+    if isinstance(value, (list, tuple)):
+        return _list(_any, _ALWAYS_VALID, value)
+    if value is None or isinstance(value, (str, int)):
+        return value
     if isinstance(value, Mapping):
-        return _dict(_any, value)
+        return _dict(_any, _ALWAYS_VALID, value)
     remedy = "so it needs an annotation, or a conversion where only JSON is allowed"
     raise ValueError(f"{type(value).__name__} is not a JSON type, {remedy}")
 
@@ -100,6 +118,8 @@ def _scalar(kind: type, value: object) -> object:
 
 def _float(value: object) -> float:
     """Leaves an `int` as it is, as Python's type checkers do."""
+    if type(value) is float and math.isfinite(value):
+        return value
     if isinstance(value, bool) or not isinstance(value, int | float):
         raise _mismatch("float", value)
     if not math.isfinite(value):
@@ -117,24 +137,36 @@ def _literal(allowed: tuple[object, ...], value: object) -> object:
 
 
 def _union(annotation: object, members: list[Convert], value: object) -> object:
+    # Each member that is tried in vain costs an exception.
+    if type(value) is float and _float in members:
+        return _float(value)
     for convert in members:
         with suppress(ValueError):
             return convert(value)
     raise _mismatch(str(annotation), value)
 
 
-def _list(convert: Convert, value: object) -> list[object]:
-    if not isinstance(value, Sequence) or isinstance(value, str | bytes | bytearray):
+def _list(convert: Convert, kept: frozenset[type], value: object) -> list[object]:
+    # The check for an abstract class takes longer than a short list.
+    if type(value) is not list and (not isinstance(value, Sequence) or isinstance(value, str | bytes | bytearray)):
         raise _mismatch("list", value)
-    return [convert(item) for item in value]
+    return [item if type(item) in kept else convert(item) for item in value]
 
 
-def _dict(convert: Convert, value: object) -> dict[str, object]:
-    if not isinstance(value, Mapping):
+def _dict(convert: Convert, kept: frozenset[type], value: object) -> dict[str, object]:
+    if type(value) is dict:
+        copy = value.copy()
+    elif isinstance(value, Mapping):
+        copy = dict(value.items())
+    else:
         raise _mismatch("dict", value)
-    if not all(isinstance(key, str) for key in value):
-        raise ValueError("JSON has only str keys, so other keys need an annotation")
-    return {key: convert(item) for key, item in value.items()}
+
+    for key, item in copy.items():
+        if not isinstance(key, str):
+            raise ValueError("JSON has only str keys, so other keys need an annotation")
+        if type(item) not in kept:
+            copy[key] = convert(item)
+    return copy
 
 
 def _mismatch(expected: str, value: object) -> ValueError:
