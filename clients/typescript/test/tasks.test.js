@@ -91,6 +91,9 @@ test("JSON changes no input", async () => {
   for (const value of [new Date(), new Map(), new (class Point {})(), NaN, 1n, fail, [undefined], "\ud800", circular]) {
     await assert.rejects(task.enqueue({ value }), { name: "TypeError", message: /input\.value|circular/ });
   }
+  for (const value of [["a", "\ud800"], { "\ud800": 1 }]) {
+    await assert.rejects(task.enqueue({ value }), /input\.value(\.1)? has half of a surrogate pair/);
+  }
   await assert.rejects(task.enqueue({ id: JSON.rawJSON("1") }), /the result of JSON\.rawJSON in input\.id/);
 });
 

@@ -34,7 +34,11 @@ export function stringify(json: unknown): string {
 
 function hasHugeText(json: unknown): boolean {
   if (typeof json === "string") return json.length > HUGE_TEXT;
-  return typeof json === "object" && json !== null && Object.values(json).some(hasHugeText);
+  if (typeof json !== "object" || json === null) return false;
+  if (Array.isArray(json)) return json.some(hasHugeText);
+
+  for (const key in json) if (hasHugeText((json as Record<string, unknown>)[key])) return true;
+  return false;
 }
 
 /** Deletes the members with which Python notes the fields that a model has left at their defaults. Returns `json`. */
@@ -75,16 +79,15 @@ class Copier {
   }
 
   copy(value: unknown): unknown {
-    if (typeof value === "string") return this.#checkText(value);
-    if (value === null || typeof value === "boolean" || Number.isFinite(value)) return value;
+    if (value === null || isScalar(value)) return value;
+    if (typeof value === "string") throw this.#illFormed();
     if (value === undefined && this.#isOutput) return null;
     if (typeof value !== "object") throw this.#lossy(value);
     if (this.#path.length === DEPTH_MAX) {
       throw new TypeError(`the ${this.#subject} is circular, or nested more than ${DEPTH_MAX} deep`);
     }
 
-    if (Array.isArray(value)) return Array.from(value, (item, index) => this.#copyAt(index, item));
-    if (isRawJson(value)) throw this.#lossy(value);
+    if (Array.isArray(value)) return this.#copyArray(value);
     if (isPlain(value)) return this.#copyObject(value);
 
     const converted = hasToJson(value) ? this.#convert?.(value, [...this.#path]) : undefined;
@@ -93,11 +96,26 @@ class Copier {
     return this.copy(converted);
   }
 
+  #copyArray(value: unknown[]): unknown[] {
+    const copy = [...value];
+    for (let index = 0; index < copy.length; index++) {
+      if (!isScalar(copy[index])) copy[index] = this.#copyAt(index, copy[index]);
+    }
+    return copy;
+  }
+
   #copyObject(value: Record<string, unknown>): object {
-    const copy = { ...value };
-    for (const key of Object.keys(copy)) {
-      if (copy[key] === undefined) Reflect.deleteProperty(copy, key);
-      else copy[key] = this.#copyAt(this.#checkText(key), copy[key]);
+    // A spread is slow for an object with many keys, and deleting from it makes `JSON.stringify` slow.
+    let copy: Record<string, unknown> = {};
+    for (const key of Object.keys(value)) {
+      const given = value[key];
+      if (given === undefined) continue;
+      if (!key.isWellFormed()) throw this.#illFormed();
+
+      const item = isScalar(given) ? given : this.#copyAt(key, given);
+      // An assignment to `__proto__` would set the prototype, and one to `constructor` throws if that is frozen.
+      if (key in Object.prototype) copy = { ...copy, [key]: item };
+      else copy[key] = item;
     }
     return copy;
   }
@@ -110,9 +128,8 @@ class Copier {
   }
 
   /** Strict parsers reject half of a surrogate pair, and with it a whole batch. */
-  #checkText(text: string): string {
-    if (text.isWellFormed()) return text;
-    throw new TypeError(`${formatPath(this.#subject, this.#path)} has half of a surrogate pair`);
+  #illFormed(): TypeError {
+    return new TypeError(`${formatPath(this.#subject, this.#path)} has half of a surrogate pair`);
   }
 
   #lossy(value: unknown): TypeError {
@@ -120,10 +137,17 @@ class Copier {
   }
 }
 
+/** Whether JSON holds the value as it is, and it has no parts. */
+function isScalar(value: unknown): boolean {
+  if (typeof value === "string") return value.isWellFormed();
+  return Number.isFinite(value) || typeof value === "boolean" || value === null;
+}
+
 /** It also accepts the literals of another realm, which some test runners create. */
 function isPlain(value: object): value is Record<string, unknown> {
   const prototype = Object.getPrototypeOf(value) as object | null;
-  return prototype === Object.prototype || prototype === null || Object.getPrototypeOf(prototype) === null;
+  if (prototype === null) return !isRawJson(value);
+  return prototype === Object.prototype || Object.getPrototypeOf(prototype) === null;
 }
 
 /** The result of `JSON.rawJSON` looks like a plain object, and its copy would be sent as one. */
