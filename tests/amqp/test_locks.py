@@ -18,6 +18,7 @@ pytestmark = pytest.mark.skipif("AMQP_URL" in os.environ, reason="specific to Mo
 
 SECRET = "salary"
 MESSAGE = {"payload": SECRET}
+TRANSACTION = {"receipt_handles": ["0:0:1"], "topic": "{other}", "messages": [MESSAGE]}
 T = "/v1/topics/{topic}"
 LEASE = {"topic": "{topic}", "receipt_handle": "0:0:1"}
 JOB_PATHS = ["/v1/jobs/{id}", T + "/jobs/{partition}/{offset}"]
@@ -28,7 +29,7 @@ JOB_CHANGES = {"cancel": "", "reschedule": "delay_ms=60000", "retry": "", "purge
 GUARDED: dict[str, list[tuple[str, Any]]] = {
     f"GET {T}/consume": [("", None), ("group=new", None), ("partition=0&offset=0", None)],
     f"POST {T}/ack": [("receipt_handle=0:0:1", None), ("extend=0", {"receipt_handles": ["0:0:1"]})],
-    f"POST {T}/transaction": [("", {"receipt_handles": ["0:0:1"], "topic": "{other}", "messages": [MESSAGE]})],
+    f"POST {T}/transaction": [("", TRANSACTION)],
     f"POST {T}/start": [("", {**LEASE, "topic": "{other}", "number": 1, "name": "step", "messages": [MESSAGE]})],
     f"GET {T}/peek": [("", None), ("group=default", None)],
     f"GET {T}/trace": [("partition=0&sequence=1", None)],
@@ -62,6 +63,10 @@ GUARDED: dict[str, list[tuple[str, Any]]] = {
         ("", {"receive": {"topics": ["{topic}"], "max": 1}}),
         ("", {"settle": [{**LEASE, "action": "ack"}]}),
         ("", {"settle": [{**LEASE, "action": "postpone", "delay_ms": 1, "pause": True}]}),
+    ],
+    "POST /v1/writes": [
+        ("", {"writes": [{**LEASE, "save": {"values": {"page": 1}}}]}),
+        ("", {"writes": [{"topic": "{topic}", "transaction": TRANSACTION}]}),
     ],
     "POST /v1/declarations": [
         ("", {"worker": "w", "phase": "start", "tasks": [{"topic": "{topic}", "on_dead": True}]})

@@ -97,6 +97,9 @@ pub struct Candidate {
     pub topic: TopicIncarnation,
     /// How many of its messages the worker holds. Topics with fewer go first.
     pub running: u32,
+    /// How many of its messages beyond `max_messages` may wait in the worker for a slot. The leader decides whether they do.
+    #[serde(default, skip_serializing_if = "mortarmq_admin_api::is_zero")]
+    pub ahead: u32,
 }
 
 /// The sender of a receive.

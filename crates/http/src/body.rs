@@ -121,7 +121,7 @@ impl BodyLimit {
             "/v1/topics/{topic}/sqs" | "/v1/topics/{topic}/schedules/{name}" => (MESSAGE_BYTES, MESSAGE_BYTES),
             _ if route.ends_with("/signals/{name}") => (MESSAGE_BYTES, MESSAGE_BYTES),
             "/v1/topics/{topic}/ack" | "/v1/work" | "/v1/declarations" => (4 * MESSAGE_BYTES, 4 * MESSAGE_BYTES),
-            "/v1/exchanges/{name}/produce" => (MESSAGE_BYTES, MESSAGE_BYTES),
+            "/v1/exchanges/{name}/produce" | "/v1/writes" => (MESSAGE_BYTES, MESSAGE_BYTES),
             // The largest payload must fit in Base64.
             "/v1/exchanges/{name}/route" => (2 * MESSAGE_BYTES, 2 * MESSAGE_BYTES),
             "/v1/topics/{topic}/children" => {

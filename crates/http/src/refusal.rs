@@ -109,6 +109,12 @@ impl Refusal {
         self.failure.is_temporary()
     }
 
+    /// How long the client should wait before it retries, if at all.
+    pub(crate) fn retry_after_ms(&self) -> Option<u32> {
+        let least = u32::from(self.status == StatusCode::SERVICE_UNAVAILABLE);
+        Some(self.failure.retry_after_ms.max(least)).filter(|ms| *ms > 0)
+    }
+
     /// The status and the body of the response.
     pub(crate) fn into_parts(self) -> (StatusCode, ErrorBody) {
         let Failure { code, subcode, outcome, message, .. } = self.failure;
@@ -169,10 +175,10 @@ impl From<Refusal> for Failure {
 
 impl IntoResponse for Refusal {
     fn into_response(self) -> Response {
-        let retry_after_ms = self.failure.retry_after_ms.max(u32::from(self.status == StatusCode::SERVICE_UNAVAILABLE));
+        let retry_after_ms = self.retry_after_ms();
         let (status, body) = self.into_parts();
         let mut response = json_line(status, serde_json::to_vec(&body).expect("strings and flags always serialize"));
-        if retry_after_ms > 0 {
+        if let Some(retry_after_ms) = retry_after_ms {
             // Round up to whole seconds, so that the client does not retry too early.
             response.headers_mut().insert(RETRY_AFTER, HeaderValue::from(retry_after_ms.div_ceil(1000)));
         }

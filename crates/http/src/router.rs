@@ -42,6 +42,7 @@ fn table(listener: Listener) -> OpenApiRouter<Arc<Api>> {
         .routes(routes!(queue::consume::answer))
         .routes(routes!(queue::ack::answer))
         .routes(routes!(queue::work::work))
+        .routes(routes!(queue::writes::answer))
         .routes(routes!(to::declarations::declare))
         .routes(routes!(queue::transaction::answer))
         .routes(routes!(queue::start::answer))

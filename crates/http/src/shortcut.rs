@@ -13,7 +13,7 @@ use crate::intake::{Context, Intake};
 use crate::parameters::{Headers, Parameters, Segments};
 use crate::peer::Peer;
 use crate::response::RouteResult;
-use crate::routes::queue::{ack, consume, produce, produce_batch, work};
+use crate::routes::queue::{ack, consume, produce, produce_batch, work, writes};
 
 /// Serves the requests for which [`ShortRoute::of`] finds a route.
 #[derive(Clone)]
@@ -32,6 +32,8 @@ pub enum ShortRoute {
     Ack,
     /// `POST /v1/work`
     Work,
+    /// `POST /v1/writes`
+    Writes,
 }
 
 impl ShortRoute {
@@ -44,6 +46,7 @@ impl ShortRoute {
             (&Method::GET, Some((_, "consume"))) => Some(Self::Consume),
             (&Method::POST, Some((_, "ack"))) => Some(Self::Ack),
             (&Method::POST, None) if path == Self::Work.template() => Some(Self::Work),
+            (&Method::POST, None) if path == Self::Writes.template() => Some(Self::Writes),
             _ => None,
         }
     }
@@ -56,6 +59,7 @@ impl ShortRoute {
             Self::Consume => "/v1/topics/{topic}/consume",
             Self::Ack => "/v1/topics/{topic}/ack",
             Self::Work => "/v1/work",
+            Self::Writes => "/v1/writes",
         }
     }
 
@@ -71,6 +75,7 @@ impl ShortRoute {
             Self::Consume => Box::pin(consume::answer(node, method, topic, parameters, headers)).await,
             Self::Ack => Box::pin(ack::answer(node, topic, parameters, body, headers)).await,
             Self::Work => Box::pin(work::work(node, body, headers)).await,
+            Self::Writes => Box::pin(writes::answer(node, body, headers)).await,
         }
     }
 }

@@ -58,4 +58,4 @@ pub use tasks::{Window, WorkerSelection};
 pub use topics::{NewTopic, TopicChange};
 pub use transactions::{Acks, Transacted};
 pub use warnings::{attempts_warning, backoff_warning, fairness_warning};
-pub use work::{LeaseChange, Offer, Work, WorkDone};
+pub use work::{LeaseChange, Offer, OfferedTopic, Work, WorkDone};

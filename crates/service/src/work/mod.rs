@@ -8,7 +8,8 @@ mod topics;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use futures_util::future::{OptionFuture, join_all};
+use futures_util::FutureExt as _;
+use futures_util::future::{OptionFuture, join_all, ready};
 use mortarmq_calls::refusal::unknown;
 use mortarmq_calls::{AdminOperation, Failure, Receipt, Settlement, Worker};
 use mortarmq_shard::Rule;
@@ -63,9 +64,9 @@ pub struct LeaseChange<'a> {
 /// The terms on which a worker takes jobs.
 #[derive(Clone, Copy, Debug)]
 pub struct Offer<'a> {
-    /// The topics, without repeats, each with the number of its jobs that the worker holds.
-    pub topics: &'a [(&'a str, u32)],
-    /// The most jobs.
+    /// The topics, without repeats.
+    pub topics: &'a [OfferedTopic<'a>],
+    /// The worker's free slots.
     pub max_messages: u32,
     /// The most bytes. The first job may exceed it.
     pub max_bytes: u64,
@@ -73,6 +74,16 @@ pub struct Offer<'a> {
     pub lease_ms: Option<u32>,
     /// How long to wait for a job. It must be 0 if the request also changes leases.
     pub wait_ms: u64,
+}
+
+/// A topic of which a worker takes jobs.
+#[derive(Clone, Copy, Debug)]
+pub struct OfferedTopic<'a> {
+    pub name: &'a str,
+    /// The number of its jobs that the worker holds.
+    pub running: u32,
+    /// See [`mortarmq_calls::Candidate::ahead`].
+    pub ahead: u32,
 }
 
 /// The results of a worker's request.
@@ -113,6 +124,17 @@ impl Queue {
         Ok(WorkDone { settlements, jobs, errors })
     }
 
+    /// Runs independent writes, each with its topic, so that those of one shard share a commit. Returns their results in order.
+    pub async fn write_together<T, E: From<Failure>>(
+        &self,
+        writes: Vec<(&str, impl Future<Output = Result<T, E>>)>,
+    ) -> Vec<Result<T, E>> {
+        let is_shared = self.spans_shards(writes.iter().map(|(topic, _)| *topic));
+        let all = join_all(writes.into_iter().map(|(_, write)| within_patience_if(is_shared, write)));
+        let (results, ()) = self.in_one_commit(all.map(Ok), ready(())).await.expect("each write has its own result");
+        results
+    }
+
     /// Commits the pauses before any lease ends, so that nobody gets a job for the slot that it frees. Returns the topics whose pause
     /// has failed. A consumer needs no further grant, because it could as well postpone every job.
     async fn pause_groups<'a>(&self, caller: &Caller, work: Work<'a>) -> BTreeMap<&'a str, Failure> {
@@ -150,11 +172,10 @@ impl Queue {
             by_topic.entry(topic).or_default().push((*receipt, kind.clone()));
         }
 
-        let offered = work.offer.iter().flat_map(|offer| offer.topics).map(|(topic, _)| *topic);
+        let offered = work.offer.iter().flat_map(|offer| offer.topics).map(|topic| topic.name);
         let is_shared = !by_topic.is_empty() && self.spans_shards(by_topic.keys().copied().chain(offered));
         let calls = by_topic.iter().map(|(topic, items)| async move {
-            let settle = self.settle_each(caller, work, topic, items);
-            let result = if is_shared { within_patience(settle).await } else { settle.await };
+            let result = within_patience_if(is_shared, self.settle_each(caller, work, topic, items)).await;
             (*topic, result.map(Vec::into_iter))
         });
 
@@ -208,9 +229,17 @@ impl Queue {
 }
 
 /// Gives up on one shard's part of a request, so that it does not hold back the results of the others.
-pub(crate) async fn within_patience<T>(part: impl Future<Output = Result<T, Failure>>) -> Result<T, Failure> {
+pub(crate) async fn within_patience<T, E: From<Failure>>(part: impl Future<Output = Result<T, E>>) -> Result<T, E> {
     let stalled = |_| unknown(ErrorCode::QuorumLost, "the topic's shard has not responded in time: retry");
     tokio::time::timeout(PATIENCE, part).await.map_err(stalled)?
+}
+
+/// A request that needs only one shard holds nothing back, and would only be repeated while that shard is slow.
+async fn within_patience_if<T, E: From<Failure>>(
+    spans_shards: bool,
+    part: impl Future<Output = Result<T, E>>,
+) -> Result<T, E> {
+    if spans_shards { within_patience(part).await } else { part.await }
 }
 
 /// Far longer than a commit, and far shorter than the usual lease.

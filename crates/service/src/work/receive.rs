@@ -14,7 +14,7 @@ use mortarmq_shard::LeaseStyle;
 use mortarmq_types::{ShardId, TopicIncarnation};
 use mortarmq_wire::{ErrorCode, Outcome};
 
-use super::{Offer, PATIENCE, Work, within_patience};
+use super::{Offer, OfferedTopic, PATIENCE, Work, within_patience};
 use crate::access::Action;
 use crate::access::login::Caller;
 use crate::messages::{Messages, Unsent, new_holder, random_id};
@@ -101,17 +101,17 @@ impl Queue {
     async fn split_by_shard<'a>(
         &self,
         caller: &Caller,
-        topics: &[(&'a str, u32)],
+        topics: &[OfferedTopic<'a>],
         errors: &mut Vec<(&'a str, Failure)>,
     ) -> Vec<Part<'a>> {
-        let offered = self.offered_topics(topics.iter().map(|(name, _)| *name)).await;
+        let offered = self.offered_topics(topics.iter().map(|topic| topic.name)).await;
 
         let mut parts: BTreeMap<ShardId, Part<'a>> = BTreeMap::new();
-        for &(name, running) in topics {
+        for &OfferedTopic { name, running, ahead } in topics {
             match offered.find(caller, name) {
                 Ok((shard, topic)) => {
                     let part = parts.entry(shard).or_insert_with(|| Part { shard, ..Part::default() });
-                    part.candidates.push(Candidate { topic, running });
+                    part.candidates.push(Candidate { topic, running, ahead });
                     part.names.insert(topic, name);
                 }
                 Err(failure) => errors.push((name, failure)),

@@ -97,6 +97,11 @@ pub(crate) fn parse_item(body: &Bytes, text: &RawValue) -> Result<Message, Refus
     parse_message(body, text, Times::default())
 }
 
+/// Parses a batch that takes no options from the request's headers.
+pub(super) fn parse_without_options<T>(body: &Bytes, split: Split<T>) -> Result<(T, Publish), Refusal> {
+    parse_batch(body, &HeaderMap::new(), &[], split)
+}
+
 fn parse_batch<T>(
     body: &Bytes,
     headers: &HeaderMap,

@@ -1,4 +1,4 @@
-//! The routes of the work queue: produce, route, consume, ack, work, start and transaction.
+//! The routes of the work queue: produce, route, consume, ack, work, start, transaction and writes.
 
 pub(super) mod accepted;
 pub(crate) mod ack;
@@ -16,6 +16,7 @@ pub(crate) mod start;
 pub(crate) mod transaction;
 pub(crate) mod work;
 pub(crate) mod worker;
+pub(crate) mod writes;
 
 use axum::http::HeaderName;
 use axum::response::Response;

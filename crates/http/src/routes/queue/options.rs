@@ -1,6 +1,6 @@
 //! The request headers of a produce, and the step that both produce routes end with.
 
-use axum::http::HeaderMap;
+use axum::http::{HeaderMap, HeaderName};
 use bytes::Bytes;
 use mortarmq_service::Publish;
 use mortarmq_shard::Times;
@@ -76,6 +76,15 @@ impl ProduceOptions {
     }
 }
 
+/// For a request whose messages each carry their own options and headers. A trace context passes, because proxies add one.
+pub(super) fn refuse_options(headers: &HeaderMap) -> Result<(), Refusal> {
+    let is_option = |name: &&str| *name == "idempotency-key" || name.starts_with("mortar-") || name.starts_with("ce-");
+    match headers.keys().map(HeaderName::as_str).find(is_option) {
+        Some(name) => Err(Refusal::parameter(format!("this route takes no header {name}; set it in each message"))),
+        None => Ok(()),
+    }
+}
+
 pub(super) fn parse_priority(text: &[u8]) -> Result<u8, Refusal> {
     let parsed = str::from_utf8(text).ok().and_then(|text| text.parse().ok());
     parsed.ok_or_else(|| Refusal::parameter("priority is out of range: expected an integer from 0 to 255"))
@@ -91,7 +100,7 @@ pub(crate) fn check_idempotency_key(key: &[u8]) -> Result<&[u8], Refusal> {
 
 /// The request headers that are stored with a message, under lower-case names.
 pub(super) fn stored_headers(headers: &HeaderMap) -> Vec<(Bytes, Bytes)> {
-    let stored = |(name, value): (&axum::http::HeaderName, &axum::http::HeaderValue)| {
+    let stored = |(name, value): (&HeaderName, &axum::http::HeaderValue)| {
         let name = name.as_str();
         let is_standard = matches!(name, "traceparent" | "tracestate") || name.starts_with("ce-");
         let name = name.strip_prefix("mortar-header-").or(is_standard.then_some(name))?;

@@ -1,5 +1,6 @@
 //! `POST /v1/topics/{topic}/produce/batch`: stores up to 1,000 messages atomically.
 
+use bytes::Bytes;
 use serde::Deserialize;
 use utoipa::ToSchema;
 
@@ -9,6 +10,7 @@ use super::options::{ProduceOptions, publish};
 use crate::body::{self, RawBody};
 use crate::intake::Context;
 use crate::parameters::{Headers, Segments};
+use crate::refusal::Refusal;
 use crate::response::RouteResult;
 
 /// The messages to store.
@@ -34,7 +36,10 @@ pub(crate) async fn answer(
     body: RawBody,
     Headers(headers): Headers,
 ) -> RouteResult {
-    let ((), messages, _permit) =
-        batch::read(&node, headers, &body, |body| Ok(((), body::parse::<ProduceBatch>(body)?.messages))).await?;
+    let ((), messages, _permit) = batch::read(&node, headers, &body, split).await?;
     publish(&node, &topic, messages).await?.into_body()
+}
+
+pub(super) fn split(body: &Bytes) -> Result<((), Texts<'_>), Refusal> {
+    Ok(((), body::parse::<ProduceBatch>(body)?.messages))
 }

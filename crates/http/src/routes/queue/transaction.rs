@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use mortarmq_calls::{ErrorCode, Receipt};
-use mortarmq_service::{Acks, Transacted};
+use mortarmq_service::{Acks, Publish, Transacted};
 use mortarmq_shard::SettleKind;
 use serde::Deserialize;
 use serde_json::value::RawValue;
@@ -59,12 +59,22 @@ pub(crate) async fn answer(
     Headers(headers): Headers,
 ) -> RouteResult {
     let group = group_of(&parameters)?;
-    let (Terms { receipts, ack, target }, messages, _permit) = batch::read(&node, headers, &body, split).await?;
-    refuse_if_draining(&node)?;
+    let (terms, messages, _permit) = batch::read(&node, headers, &body, split).await?;
+    commit(&node, &topic, &group, terms, &messages).await?.into_body()
+}
+
+pub(super) async fn commit(
+    node: &Context,
+    topic: &str,
+    group: &str,
+    Terms { receipts, ack, target }: Terms,
+    messages: &Publish,
+) -> Result<Accepted, Refusal> {
+    refuse_if_draining(node)?;
     let result = Some(ack.text()).filter(|text| !text.is_empty());
-    let acks = Acks { topic: &topic, group: &group, receipts: &receipts, result };
-    match node.queue().transact(&node.caller, acks, &target, &messages).await? {
-        Transacted::Stored(stored) => Accepted::new(&node, stored).await.into_body(),
+    let acks = Acks { topic, group, receipts: &receipts, result };
+    match node.queue().transact(&node.caller, acks, &target, messages).await? {
+        Transacted::Stored(stored) => Ok(Accepted::new(node, stored).await),
         Transacted::AlreadyAcked { is_committed } => {
             let text = "these handles have already acked their messages; this request changed nothing";
             Err(Refusal::new(ErrorCode::StaleOwner, text).acked().committed(is_committed))
@@ -73,13 +83,13 @@ pub(crate) async fn answer(
 }
 
 /// A transaction without its messages.
-struct Terms {
+pub(super) struct Terms {
     receipts: Vec<Receipt>,
     ack: SettleKind,
     target: String,
 }
 
-fn split(body: &Bytes) -> Result<(Terms, Texts<'_>), Refusal> {
+pub(super) fn split(body: &Bytes) -> Result<(Terms, Texts<'_>), Refusal> {
     let Transaction { receipt_handles, topic, messages, result, result_error } = body::parse(body)?;
     let handles = receipt_handles.map(|handles| handles.0).unwrap_or_default();
     if handles.is_empty() {

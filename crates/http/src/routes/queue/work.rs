@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use axum::http::StatusCode;
 use mortarmq_admin_api::ErrorBody;
 use mortarmq_calls::{Failure, Settlement};
-use mortarmq_service::{LeaseChange, Offer, Postponed, Work, WorkDone};
+use mortarmq_service::{LeaseChange, Offer, OfferedTopic, Postponed, Work, WorkDone};
 use mortarmq_shard::SettleKind;
 use mortarmq_shard::ledger::{TEXT_BYTES_MAX, longest_start};
 use mortarmq_shard::queue::QUEUE_GROUP;
@@ -109,6 +109,9 @@ struct WorkTerms<'a> {
     /// The number of jobs that the worker holds, by topic. Topics with fewer go first.
     #[serde(default)]
     running: BTreeMap<String, u32>,
+    /// By topic, how many jobs beyond `max` may wait in the worker for a slot. A group that this could harm gives none.
+    #[serde(default)]
+    ahead: BTreeMap<String, u32>,
     /// `base64` returns every payload in Base64.
     payload_encoding: Option<String>,
 }
@@ -229,8 +232,8 @@ pub(crate) async fn work(node: Context, body: RawBody, Headers(headers): Headers
 }
 
 impl WorkTerms<'_> {
-    /// Checks the terms, and returns each topic once, with the number of its jobs that the worker holds.
-    fn check(&self, has_changes: bool) -> Result<Vec<(&str, u32)>, Refusal> {
+    /// Checks the terms, and returns each topic once.
+    fn check(&self, has_changes: bool) -> Result<Vec<OfferedTopic<'_>>, Refusal> {
         let names: BTreeSet<&str> = self.topics.0.iter().map(|name| &*name.0).collect();
         if names.is_empty() {
             return Err(Refusal::parameter("topics required: send 1 to 10000"));
@@ -244,7 +247,13 @@ impl WorkTerms<'_> {
         if has_changes && self.wait_ms > 0 {
             return Err(Refusal::parameter("a request that settles cannot wait: omit wait_ms, or send two requests"));
         }
-        Ok(names.into_iter().map(|name| (name, self.running.get(name).copied().unwrap_or(0))).collect())
+
+        let room = u32::try_from(MESSAGES_MAX).expect("it is small") - self.max;
+        let offer = |name| {
+            let count = |counts: &BTreeMap<String, u32>| counts.get(name).copied().unwrap_or(0);
+            OfferedTopic { name, running: count(&self.running), ahead: count(&self.ahead).min(room) }
+        };
+        Ok(names.into_iter().map(offer).collect())
     }
 }
 

@@ -11,6 +11,7 @@ use super::resize::assert_refused;
 use crate::http::client::{Api, assert_fields, column, sorted_payloads};
 use crate::http::jobs::declarations::{declare, nightly};
 use crate::http::jobs::work::{item, receive, work};
+use crate::http::jobs::writes::{produce, write};
 use crate::support::{Broker, run, wait_for};
 use crate::{released, sqs};
 
@@ -142,6 +143,8 @@ fn a_worker_serves_two_shards_and_outlasts_one() {
         rest.extend(jobs);
     }
     assert_eq!(column(&json!(rest), "topic"), json!(vec!["old"; 16]));
+    let results = write(&api, json!([produce("new", 1), produce("old", 1)]));
+    assert!(results[0]["status"] != 202 && results[1]["status"] == 202, "{results}");
 
     machines.restart(3);
     wait_for(LONG, || receive(&api, &["old", "new"], 2).pop().filter(|job| job["topic"] == "new"));

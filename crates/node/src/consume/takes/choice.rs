@@ -15,7 +15,7 @@ use mortarmq_calls::refusal::failure;
 use mortarmq_calls::{Candidate, Delivery, Failure, JobDetails, Needs, Receive, Received};
 use mortarmq_delivery::Order;
 use mortarmq_shard::dead_letter::ON_DEAD_GROUP;
-use mortarmq_shard::{Command, LeaseStyle, Outcome, Refusal, Rule, Setting, State};
+use mortarmq_shard::{Command, Group, LeaseStyle, Outcome, Refusal, Rule, Setting, State};
 use mortarmq_types::{GroupId, Mutant, Partition, TopicIncarnation};
 
 use super::waits::{QueueKey, Wait};
@@ -31,6 +31,9 @@ use crate::write::waiter::WaiterKind;
 /// Under these settings, messages that wait in a worker would start in a burst, keep leases from idle workers, or miss a successor.
 const START_LIMITS: [Setting; 5] =
     [Setting::RateLimit, Setting::MaxLeases, Setting::MaxLeasesPerKey, Setting::KeyIntervalMs, Setting::KeepLatest];
+
+/// A kill of a worker costs each message that waits there an attempt. With fewer than these, a few kills could use them up.
+const AHEAD_ATTEMPTS_MIN: u32 = 10;
 
 /// The topics of a receive.
 #[derive(Debug, Default)]
@@ -65,6 +68,10 @@ impl Choice {
 
     pub(super) fn remove(&mut self, group: GroupId) {
         self.options.retain(|option| option.group != group);
+    }
+
+    fn candidate_of(&self, group: GroupId) -> Option<Candidate> {
+        self.options.iter().find(|option| option.group == group).map(|option| option.candidate)
     }
 
     fn skip(&mut self, topic: TopicIncarnation, refusal: &Refusal) {
@@ -105,10 +112,15 @@ impl Wait {
     /// The most messages of its next command. A worker that chooses among topics starts all of them at once, so it must not get two
     /// of one key.
     pub(super) fn max_messages(&self, state: &State) -> u32 {
-        let is_ordered =
-            || state.groups.get(&self.queue.0).is_some_and(|group| group.settings.rules().order != Order::None);
-        let may_repeat_key = self.choice.is_some() && self.receive.style != LeaseStyle::Heads && is_ordered();
-        if may_repeat_key { self.receive.max_messages.min(1) } else { self.receive.max_messages }
+        let slots = self.receive.max_messages;
+        let Some((choice, group)) = self.choice.as_ref().zip(state.groups.get(&self.queue.0)) else { return slots };
+        if self.receive.style != LeaseStyle::Heads && group.settings.rules().order != Order::None {
+            return slots.min(1);
+        }
+
+        let ahead = choice.candidate_of(self.queue.0).map_or(0, |candidate| candidate.ahead);
+        // A receive without slots has been abandoned, and only collects its leases.
+        if slots > 0 && ahead > 0 && may_lease_ahead(state, group) { slots.saturating_add(ahead) } else { slots }
     }
 
     /// Completes the reply to a receive among several topics.
@@ -121,9 +133,7 @@ impl Wait {
         received.is_isolated = group.partitions[first.partition.index()].holds_alone(self.receive.holder);
 
         let topic = &state.topics[&group.topic];
-        let limit = START_LIMITS.into_iter().find(|setting| group.settings.get(*setting) != 0);
-        let limit = limit.or(topic.has_priorities().then_some(Setting::MaxPriority));
-        received.limit = limit.map(|setting| setting.key().to_owned());
+        received.limit = start_limit(state, group).map(|setting| setting.key().to_owned());
 
         let rules = group.settings.rules();
         let is_dead_letter = topic.holds_dead_letters();
@@ -133,6 +143,18 @@ impl Wait {
         };
         received.details = received.messages.iter().map(details).collect();
     }
+}
+
+/// A setting that the group's messages would defeat if they waited in a worker.
+fn start_limit(state: &State, group: &Group) -> Option<Setting> {
+    let limit = START_LIMITS.into_iter().find(|setting| group.settings.get(*setting) != 0);
+    limit.or(state.topics[&group.topic].has_priorities().then_some(Setting::MaxPriority))
+}
+
+fn may_lease_ahead(state: &State, group: &Group) -> bool {
+    let rules = group.settings.rules();
+    let has_few_attempts = (1..AHEAD_ATTEMPTS_MIN).contains(&rules.max_attempts);
+    rules.order == Order::None && !has_few_attempts && start_limit(state, group).is_none()
 }
 
 impl Consumers {
@@ -176,9 +198,7 @@ impl Consumers {
         let Some(Wait { receive, queue, choice: Some(choice), .. }) = self.takes_mut().waits.get_mut(&slot) else {
             return;
         };
-        let tried = || choice.options.iter().find(|option| option.group == queue.0).map(|option| option.candidate);
-        let candidate = choice.preparing.front().copied().or_else(tried);
-        choice.preparing.pop_front();
+        let candidate = choice.preparing.pop_front().or_else(|| choice.candidate_of(queue.0));
 
         match (outcome, candidate) {
             (Outcome::Refused(refusal), Some(candidate)) => choice.skip(candidate.topic, refusal),

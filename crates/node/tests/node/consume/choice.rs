@@ -18,6 +18,8 @@ struct Tasks {
     topics: Vec<TopicIncarnation>,
     last_call: u64,
     published: u64,
+    /// What each receive asks of each task beyond its slots.
+    ahead: u32,
 }
 
 impl Tasks {
@@ -30,7 +32,7 @@ impl Tasks {
         rig.connect(CONNECTION);
         let declare = |(index, options): (usize, &&str)| rig.declare_with(&format!("task{index}"), 1, options);
         let topics = options.iter().enumerate().map(declare).collect::<Result<_, _>>().expect("no crash");
-        Self { rig, topics, last_call: 0, published: 0 }
+        Self { rig, topics, last_call: 0, published: 0, ahead: 0 }
     }
 
     fn enqueue(&mut self, task: usize, count: u64, key: &[u8]) {
@@ -49,6 +51,8 @@ impl Tasks {
     /// Starts a receive among all tasks, of which the worker runs this many jobs each.
     fn ask(&mut self, max_messages: u32, wait_ms: u64, running: &[u32]) -> u64 {
         let running = running.iter().copied().chain(std::iter::repeat(0));
+        let candidate = |(&topic, running)| Candidate { topic, running, ahead: self.ahead };
+        let among = self.topics.iter().zip(running).map(candidate).collect();
         self.call(Call::Receive(Receive {
             group: GroupName { topic: self.topics[0], name: "default".to_owned() },
             holder: MemberId::new(self.last_call + 1),
@@ -60,7 +64,7 @@ impl Tasks {
             keeps_order: false,
             style: LeaseStyle::Plain,
             worker: None,
-            among: self.topics.iter().zip(running).map(|(&topic, running)| Candidate { topic, running }).collect(),
+            among,
             is_one_group: false,
         }))
     }
@@ -176,6 +180,26 @@ fn p5_waiting_receive_leases_once_in_the_commit_of_the_publish() {
     assert_eq!(tasks.commands() - before, 5, "four publishes and one lease");
     let rest = tasks.receive(5, &[]);
     assert_eq!(tasks.summary(&rest), Some((2, 2)));
+}
+
+#[test]
+fn only_a_group_that_cannot_be_harmed_leases_ahead() {
+    for (setting, expected) in [
+        (r#""fair":true"#, 5),
+        (r#""max_attempts":10"#, 5),
+        (r#""max_attempts":0"#, 5),
+        (r#""max_attempts":9"#, 2),
+        (r#""order":"key""#, 2),
+        (r#""rate_limit":1000"#, 2),
+        (r#""max_leases":100"#, 2),
+        (r#""max_leases_per_key":100"#, 2),
+        (r#""key_interval_ms":1000"#, 2),
+        (r#""keep_latest":true"#, 2),
+    ] {
+        let mut tasks = Tasks { ahead: 3, ..Tasks::new(&[&format!(r#"{{"preset":"jobs",{setting}}}"#)]) };
+        (b'a'..=b'h').for_each(|key| tasks.enqueue(0, 1, &[key]));
+        assert_eq!(tasks.receive(2, &[]).messages.len(), expected, "{setting}");
+    }
 }
 
 #[test]

@@ -21,7 +21,12 @@ impl World {
         let mut topics: Vec<_> = self.colleagues(number).map(|(_, topic)| topic).collect();
         topics.dedup();
         let rng = &mut self.consumers[number].rng;
-        receive.among = topics.into_iter().map(|topic| Candidate { topic, running: rng.below(2) as u32 }).collect();
+        let candidate = |topic| {
+            // A worker leases ahead only of a task that it has run.
+            let running = rng.below(2) as u32;
+            Candidate { topic, running, ahead: 3 * running }
+        };
+        receive.among = topics.into_iter().map(candidate).collect();
         (receive.partition, receive.lease_ms) = (None, None);
     }
 

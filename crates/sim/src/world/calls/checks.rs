@@ -43,10 +43,11 @@ impl World {
             }
         };
         let is_elsewhere = |found: &Delivery| receive.partition.is_some_and(|only| only != found.partition);
-        if messages.len() > receive.max_messages as usize || messages.iter().any(is_elsewhere) {
+        let chosen = messages.first().map_or(receive.group.topic, |found| found.topic);
+        let ahead = receive.among.iter().find(|candidate| candidate.topic == chosen).map_or(0, |it| it.ahead);
+        if messages.len() > (receive.max_messages + ahead) as usize || messages.iter().any(is_elsewhere) {
             return Some(format!("a receive got messages outside its terms: {receive:?}"));
         }
-        let chosen = messages.first().map_or(receive.group.topic, |found| found.topic);
         if messages.iter().any(|found| found.topic != chosen) || !topics_of(receive).any(|topic| topic == chosen) {
             return Some(format!("a receive got messages of other topics than one of its own: {receive:?}"));
         }

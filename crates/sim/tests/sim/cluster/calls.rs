@@ -158,7 +158,10 @@ fn p5_retried_receive_gets_first_lease() {
 fn p5_retried_choice_gets_first_lease() {
     let mut cluster = Cluster::new();
     let other = cluster.sim.declare("other", 1);
-    cluster.among = vec![Candidate { topic: cluster.topic, running: 1 }, Candidate { topic: other, running: 0 }];
+    cluster.among = vec![
+        Candidate { topic: cluster.topic, running: 1, ahead: 0 },
+        Candidate { topic: other, running: 0, ahead: 0 },
+    ];
     cluster.receive_now(cluster.leader);
     cluster.store();
     let id = cluster.sim.call(cluster.leader, Call::Publish(message(other, 0, 1)));

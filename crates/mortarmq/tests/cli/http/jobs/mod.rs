@@ -16,6 +16,7 @@ mod statuses;
 mod steps;
 mod tasks;
 pub(crate) mod work;
+pub(crate) mod writes;
 
 use std::time::{Instant, SystemTime};
 

@@ -61,6 +61,23 @@ fn one_request_settles_many_topics_and_receives() {
 }
 
 #[test]
+fn response_has_jobs_ahead_up_to_its_limit() {
+    let (_node, mail) = queue(json!({"preset": "jobs"}));
+    mail.produce_batch(vec![json!({"payload": 1}); 200]).expect(202);
+
+    for (ahead, count) in [(json!({"mail": 3}), 5), (json!({"other": 3}), 2), (json!({"mail": u32::MAX}), 100)] {
+        let response = work(&mail.api, json!({"receive": {"topics": ["mail"], "max": 2, "ahead": ahead}}));
+        assert_eq!(response["messages"].as_array().unwrap().len(), count, "{ahead}");
+    }
+
+    // A more urgent job could not pass those that wait in the worker.
+    let urgent = mail.api.create("urgent", json!({"preset": "jobs", "max_priority": 1}));
+    urgent.fill(5);
+    let response = work(&mail.api, json!({"receive": {"topics": ["urgent"], "max": 2, "ahead": {"urgent": 3}}}));
+    assert_eq!(response["messages"].as_array().unwrap().len(), 2);
+}
+
+#[test]
 fn each_item_and_topic_fails_by_itself() {
     let (_node, mail) = queue(json!({"preset": "jobs"}));
     (0..3).for_each(|_| drop(enqueue(&mail)));
