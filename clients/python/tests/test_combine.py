@@ -1,4 +1,4 @@
-"""Concurrent publishes share requests, and a busy worker settles and receives in one."""
+"""Concurrent writes share requests, and a busy worker settles and receives in one."""
 
 import asyncio
 import json
@@ -7,47 +7,164 @@ import signal
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
+from urllib.parse import urlsplit
 
 import httpx
 import pytest
 
 from harness import until
+from harness.nodes import token, token_entry
+from harness.proxy import proxy_to
 from mortarmq import AsyncClient, Client, InvalidRequestError, OutcomeUnknownError, _combine
-from test_transaction import BAD_GATEWAY, texts
+from mortarmq._retry import Combinable, Request
+from mortarmq.testing import Broker
+from test_transaction import BAD_GATEWAY, lease, texts
 from test_worker import counters, kind_of
 
 
 @pytest.fixture
-def together(connect, relay, topic, monkeypatch):
-    """Publishes values while an earlier request is held up. Returns their results, and the number of requests."""
-    monkeypatch.setattr("mortarmq.client.PATIENCE", 30)
+def joined(monkeypatch):
+    """Gets an item for each call that has joined a batch."""
     joined, join = [], _combine.Batches.join
-    monkeypatch.setattr(_combine.Batches, "join", lambda *arguments: (join(*arguments), joined.append(1))[0])
+    monkeypatch.setattr(_combine.Batches, "join", lambda *args, **kwargs: (join(*args, **kwargs), joined.append(1))[0])
+    return joined
 
-    def together(values, respond=lambda forward: forward(), **options):
-        client, requests = connect(relay.url), []
 
-        def intercept(_, forward):
-            requests.append(1)
-            if len(requests) > 1:
-                return respond(forward) if len(requests) == 2 else forward()
-            until(lambda: len(joined) > len(values))
+@pytest.fixture
+def patient(monkeypatch):
+    """No request counts as stalled."""
+    for module in ("client", "_combine"):
+        monkeypatch.setattr(f"mortarmq.{module}.PATIENCE", 30)
+
+
+@pytest.fixture
+def at_once(connect, relay, topic, joined, patient):
+    """Calls functions with one client while an earlier request is held up. Returns their results and their routes."""
+    client = connect(relay.url)
+
+    def at_once(functions, respond=lambda forward: forward()):
+        routes = []
+        joined.clear()
+
+        def intercept(route, forward):
+            routes.append(route)
+            if len(routes) > 1:
+                return respond(forward) if len(routes) == 2 else forward()
+            until(lambda: len(joined) > len(functions))
             return forward()
 
         relay.intercept = intercept
-        with ThreadPoolExecutor(len(values) + 1) as threads:
+        with ThreadPoolExecutor(len(functions) + 1) as threads:
             threads.submit(client.publish, topic, "first")
-            until(lambda: requests)
-            calls = [threads.submit(client.publish, topic, value, **options) for value in values]
-        return [call.exception() or call.result() for call in calls], len(requests) - 1
+            until(lambda: routes)
+            calls = [threads.submit(function, client) for function in functions]
+        return [call.exception() or call.result() for call in calls], routes[1:]
 
-    return together
+    return at_once
+
+
+@pytest.fixture
+def together(at_once, topic):
+    """Publishes values to one topic at once."""
+    return lambda values, *respond, **options: at_once([publish(topic, it, **options) for it in values], *respond)
+
+
+@pytest.fixture
+def topics(client, topic):
+    return [client.create_topic(f"{topic}-{name}", partitions=1)["name"] for name in "abc"]
+
+
+def publish(topic, value, **options):
+    return lambda client: client.publish(topic, value, **options)
+
+
+def save(topic, handle):
+    query = {"receipt_handle": handle, "settle": "save", "group": "default"}
+    request = Request("POST", f"/topics/{topic}/ack", query, {"values": {"a": 1}}, combinable=Combinable("save", topic))
+    return lambda client: client._send(request) and None
+
+
+def commit(topic, handle, target):
+    return lambda client: client.ack_and_publish(topic, [handle], target, ["out"])
 
 
 def test_each_call_learns_the_place_of_its_own_message(client, topic, together):
-    results, requests = together(list("abcdefgh"))
+    results, routes = together(list("abcdefgh"))
     stored = texts(client, topic)
-    assert ([stored[it.sequence - 1] for it in results], requests) == (list("abcdefgh"), 1)
+    assert ([stored[it.sequence - 1] for it in results], routes) == (list("abcdefgh"), ["batch"])
+
+
+def test_publishes_to_many_topics_share_a_request(client, topics, at_once):
+    sent = [(topic, f"{topic} {number}") for number in range(3) for topic in topics]
+    results, routes = at_once([publish(*it) for it in sent])
+    assert ([(it.topic, texts(client, it.topic)[it.sequence - 1]) for it in results], routes) == (sent, ["writes"])
+
+
+def test_p2_a_refused_write_fails_alone(broker, client, topics, at_once):
+    source, target, other = topics
+    jobs = client.publish_batch(source, range(3))
+    saving, committing, ended = lease(broker, source)
+    client.ack_and_publish(source, [ended], target, ["earlier"])
+
+    taken = [publish(other, "a"), save(source, saving), commit(source, committing, target)]
+    refused = [publish("missing", "b"), save(source, ended), commit(source, ended, target)]
+    (published, saved, (committed,), *errors), routes = at_once(taken + refused)
+
+    assert (published.sequence, saved, committed.sequence, routes) == (1, None, 2, ["writes"])
+    assert [(it.status, it.outcome) for it in errors] == [(404, "refused"), (410, "refused"), (410, "refused")]
+    assert errors[2].committed
+    assert httpx.get(f"{broker.url}/v1/jobs/{jobs[0].id}/saved", trust_env=False).json()["values"] == {"a": 1}
+
+
+def test_a_write_without_a_grant_fails_alone(patient):
+    async def publish_both(client):
+        async with client:
+            return await asyncio.gather(client.publish("a", 1), client.publish("b", 1), return_exceptions=True)
+
+    with Broker(tokens=[token_entry("admin", admin=[]), token_entry("web", produce=["a"])]) as broker:
+        with Client(broker.url, token=token("admin")) as admin:
+            for topic in "ab":
+                admin.create_topic(topic)
+        published, error = asyncio.run(publish_both(AsyncClient(broker.url, token=token("web"))))
+    assert (published.deduplicated, error.code) == (False, "FORBIDDEN")
+
+
+def test_a_full_topic_has_its_own_requests_until_one_succeeds(client, topics, at_once):
+    client.update_topic(full := topics[0], max_ready=1)
+    client.publish(full, "earlier")
+
+    def make_room_afterward(forward):
+        response = forward()
+        client.update_topic(full, max_ready=100)
+        return response
+
+    calls = [publish(topic, "a") for topic in topics]
+    assert at_once(calls, make_room_afterward)[1] == ["writes", "batch"]
+    assert sorted(at_once(calls)[1]) == ["batch", "writes"]
+    assert at_once(calls)[1] == ["writes"]
+    assert [len(texts(client, topic)) for topic in topics] == [4, 3, 3]
+
+
+@pytest.mark.parametrize("response", [BAD_GATEWAY, httpx.Response(204)], ids=["lost", "empty"])
+def test_p3_writes_whose_response_is_lost_are_stored_once(broker, client, topics, at_once, response):
+    source, target, other = topics
+    client.publish_batch(source, range(2))
+    saving, committing = lease(broker, source)
+
+    calls = [publish(other, "a"), save(source, saving), commit(source, committing, target)]
+    (published, *others), routes = at_once(calls, lambda forward: forward() and response)
+    assert (published.deduplicated, others) == (True, [None, None])
+    assert sorted(routes) == ["ack", "batch", "transaction", "writes"]
+    assert (texts(client, other), texts(client, target)) == (["a"], ["out"])
+
+
+def test_a_call_with_its_own_headers_shares_no_request(topics, at_once, joined):
+    def publish_batch(client):
+        joined.append(1)
+        return client.publish_batch(topics[0], [1], idempotency_key="k")[0].deduplicated
+
+    calls = [publish_batch, publish(topics[1], 1)]
+    assert [at_once(calls)[0][0] for _ in range(2)] == [False, True]
 
 
 def test_p3_calls_with_one_idempotency_key_store_one_message(client, topic, together):
@@ -92,6 +209,24 @@ def test_a_request_that_hangs_holds_up_no_other_publish(connect, relay, topic):
         until(lambda: held)
         try:
             assert threads.submit(client.publish, topic, 2).result(timeout=5).sequence == 1
+        finally:
+            is_done.set()
+
+
+def test_a_topic_that_hangs_holds_up_no_other(broker, connect, topics, joined):
+    slow, *others = topics
+    held, is_done = [], threading.Event()
+
+    with proxy_to(urlsplit(broker.url).port) as proxy, ThreadPoolExecutor(6) as threads:
+        proxy.inspect = lambda data: (held.append(1), is_done.wait(), None)[-1] if slow.encode() in data else None
+        client = connect(proxy.endpoint, timeout=600)
+        try:
+            threads.submit(client.publish, slow, 1)
+            until(lambda: held, interval_s=0.001)
+            for count, topic in enumerate(others):
+                threads.submit(client.publish, slow, 1)
+                until(lambda count=count: len(joined) >= 2 + 2 * count, interval_s=0.001)
+                assert threads.submit(client.publish, topic, 1).result(timeout=30).sequence == 1
         finally:
             is_done.set()
 

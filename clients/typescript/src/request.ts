@@ -3,7 +3,8 @@
 import { setTimeout as sleep } from "node:timers/promises";
 
 import { checkJson, isError, isObject, replaceRounded, warn } from "./checks.js";
-import type { Combiner, Sent } from "./client/combine.js";
+import { Combiner } from "./client/combine.js";
+import type { Combinable } from "./client/writes.js";
 import {
   AuthenticationError,
   ConflictError,
@@ -18,7 +19,7 @@ import {
   type MortarMQError,
   type RefusedError,
 } from "./errors.js";
-import type { HttpRequest, HttpResponse } from "./http.js";
+import type { HttpResponse } from "./http.js";
 import type { Message } from "./message.js";
 import type { Nodes } from "./nodes.js";
 import { outageLogOf } from "./outage.js";
@@ -56,13 +57,26 @@ export interface Request {
   needsExactIds?: boolean;
   /** Gets each integer of the response that JavaScript would round, and returns the JSON to take its place. */
   onRounded?: (digits: string) => string;
-  /** Set if its body has only `messages`, with one message, which may share a request with others. */
-  combiner?: Combiner;
+  /** Set if its first attempt may share a request with others. It does not if it has its own headers or timeout. */
+  combinable?: Combinable;
   /** Describes the request for tracing. With `topic`, it publishes the `messages` or the `message` of its body. */
   span?: { topic: string } | { action: string; group: string; messages: Message[] };
 }
 
-export type Attempt = { body: unknown } | Failure;
+/** An HTTP request that has ended, with a reply or else the error of the system. */
+export interface Sent {
+  url: string;
+  sentAt: number;
+  reply?: Reply;
+  cause?: unknown;
+}
+
+export interface Reply extends HttpResponse {
+  /** The text, if it is a JSON object. */
+  body: Body | undefined;
+}
+
+type Attempt = { body: unknown } | Failure;
 
 interface Failure {
   error: MortarMQError;
@@ -90,22 +104,22 @@ async function sendWithRetries<T>(nodes: Nodes, request: Request): Promise<T> {
       `the request has ${Buffer.byteLength(body)} bytes, and the limit is ${request.sizeMax}`,
     );
   }
-  const sendOnce = async (body: string | undefined): Promise<Sent> => {
-    request.onAttempt?.();
-    const [url, sentAt] = [nodes.current, performance.now()];
-    // A node that hangs gets a third of the time, so that two others can be tried.
-    const limitMs = timeoutMs / 3 + (request.waitMs ?? 0);
-    // A dispatcher may write this node's host into the headers.
-    const headers = Object.assign({}, nodes.headers, request.headers);
-    return { url, sentAt, result: await attempt(nodes, url, target, { method, headers, body }, limitMs, request) };
-  };
 
-  const failures = new Map<string, MortarMQError>();
+  let failures: Map<string, MortarMQError> | undefined;
   let deadline = performance.now() + timeoutMs;
   let unknown: MortarMQError | undefined;
   for (let count = 1; ; count++) {
-    const shared = count === 1 && body ? await request.combiner?.attempt(target, body, sendOnce) : undefined;
-    const { url, sentAt, result } = shared ?? (await sendOnce(body));
+    const sharing = count === 1 ? sendCombined(nodes, request, target, body) : undefined;
+    let sent = sharing && (await sharing);
+    if (!sent) {
+      request.onAttempt?.();
+      signal?.throwIfAborted();
+      sent = await sendOnce(nodes, request, target, body);
+    }
+    if (!sent.reply) signal?.throwIfAborted();
+
+    const { url, sentAt } = sent;
+    const result = attemptOf(sent, request);
     recordReachability(nodes, url, result);
     if ("body" in result) {
       if (request.needsLeader && (result.body as Body | undefined)?.stale) nodes.failOver(url);
@@ -133,6 +147,7 @@ async function sendWithRetries<T>(nodes: Nodes, request: Request): Promise<T> {
     if (error.code && error.code === request.finalCode) throw final(error, unknown);
     if (!(result.isStale || isTransient(error)) || (unknown && !isRepeatable)) throw final(error, unknown);
 
+    failures ??= new Map();
     const errors = [...failures.set(url, error).values()];
     let { retryAfterMs = 0 } = result;
     // A password lockout is long, and applies to one node only.
@@ -205,43 +220,70 @@ export function transaction(
     query: { group },
     body,
     sizeMax: BATCH_BYTES_MAX,
+    combinable: { kind: "transaction", topic: source, messages: messages.length },
     span: { topic: target },
   };
 }
 
-async function attempt(
+function sendCombined(
   nodes: Nodes,
-  url: string,
+  { combinable, query, headers, timeoutMs, onAttempt, signal }: Request,
   target: string,
-  request: HttpRequest,
-  limitMs: number,
-  { signal, readHeaders, hasConnected, needsExactIds, onRounded }: Request,
-): Promise<Attempt> {
-  signal?.throwIfAborted();
+  body: string | undefined,
+): Promise<Sent | undefined> | undefined {
+  if (!combinable || !body || headers || timeoutMs !== undefined || onAttempt) return undefined;
+  const { kind, topic, messages } = combinable;
+  return combiners
+    .getOrInsertComputed(nodes, newCombiner)
+    .attempt({ kind, topic, messages, target, query, body, signal });
+}
+
+function newCombiner(nodes: Nodes): Combiner {
+  return new Combiner((target, body, signal) => sendOnce(nodes, { method: "POST", signal }, target, body));
+}
+
+async function sendOnce(
+  nodes: Nodes,
+  request: Omit<Request, "path">,
+  target: string,
+  content: string | undefined,
+): Promise<Sent> {
+  const { method, signal, needsExactIds, onRounded, timeoutMs = nodes.timeoutMs, waitMs = 0 } = request;
+  const url = nodes.current;
+  const sentAt = performance.now();
+  // A dispatcher may write this node's host into the headers.
+  const headers = Object.assign({}, nodes.headers, request.headers);
+
   let response: HttpResponse;
   try {
-    response = await nodes.exchange(url + target, request, limitMs, signal);
-  } catch (error) {
-    signal?.throwIfAborted();
+    // A node that hangs gets a third of the time, so that two others can be tried.
+    response = await nodes.exchange(url + target, { method, headers, body: content }, timeoutMs / 3 + waitMs, signal);
+  } catch (cause) {
     // With such an error from its `fetch`, Next.js stops prerendering a route. It must get that error back.
-    if (isError(error) && "digest" in error) throw error;
-    return { error: errorWithoutResponse(url, error as SystemError) };
+    if (isError(cause) && "digest" in cause) throw cause;
+    return { url, sentAt, cause };
   }
 
-  const { status } = response;
   const text = onRounded ? replaceRounded(response.text, onRounded) : response.text;
+  const body = parseJson(needsExactIds ? quoteLongIds(text) : text);
+  if (body) withholdRoundedResults(body, text);
+  return { url, sentAt, reply: { status: response.status, header: response.header, text, body } };
+}
+
+function attemptOf({ url, reply, cause }: Sent, { readHeaders, hasConnected }: Request): Attempt {
+  if (!reply) return { error: errorWithoutResponse(url, cause as SystemError) };
+
+  const { status, header, text, body } = reply;
   if (status >= 300 && status < 400) {
     const Refusal = hasConnected ? UnreachableError : InvalidRequestError;
     const error = new Refusal(`${url} responded with a redirect`, { status, remedy: MISDIRECTED_REMEDY });
     return { error, isFromProxy: hasConnected };
   }
-  const body = parseJson(needsExactIds ? quoteLongIds(text) : text);
-  if (body) withholdRoundedResults(body, text);
   for (const warning of body?.warnings ?? []) warn(warning);
-  const fields = status < 300 && readHeaders?.(response.header);
+  const fields = status < 300 && readHeaders?.(header);
   if (fields) return { body: fields };
   if (status === 204 || (status < 300 && body)) return { body };
-  const retryAfterMs = status === 429 ? 1000 * Number(response.header("retry-after")) || 0 : 0;
+  const retryAfterMs = status === 429 ? 1000 * Number(header("retry-after")) || 0 : 0;
   const error = errorOfResponse(url, status, body, text);
   if (!hasConnected || !isFromProxy(error) || body?.acked) {
     return { error, isStale: body?.stale, retryAfterMs };
@@ -356,6 +398,9 @@ function parseJson(text: string): Body | undefined {
     return undefined;
   }
 }
+
+/** A combiner serves one client, so its calls have the same nodes, credentials and timeout. */
+const combiners = new WeakMap<Nodes, Combiner>();
 
 /** The broker remembers an idempotency key for at least 60 s (P3). A later retry could store the message again. */
 const REPEAT_WINDOW_MS = 50_000;

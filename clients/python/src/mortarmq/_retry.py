@@ -8,7 +8,7 @@ import ssl
 import time
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import Any, NamedTuple
+from typing import Any, Literal, NamedTuple
 from urllib.parse import urlencode
 
 from . import errors
@@ -42,6 +42,15 @@ class Settling(NamedTuple):
     messages: Sequence[Delivery]
 
 
+class Combinable(NamedTuple):
+    """The request can be a write of `POST /v1/writes`."""
+
+    kind: Literal["produce", "save", "transaction"]
+    topic: str
+    messages: int = 0
+    """The number of messages in its body."""
+
+
 @dataclass(slots=True)
 class Request:
     method: str
@@ -68,32 +77,31 @@ class Request:
     """Whether the caller gets the `Mortar-` headers of the response, without that prefix, in place of its body."""
     final_code: str | None = None
     """An error code or subcode that is usually retried, but not for this request."""
-    is_combinable: bool = False
-    """Whether its body has only `messages`, with one message, which may share a request with others."""
+    combinable: Combinable | None = None
     outlasts_proxy: bool = False
     """Whether a response that is not the broker's counts as an outage, once the client has connected."""
     may_be_too_large: bool = False
     """Whether a proxy's refusal of its size is final despite `outlasts_proxy`, as it is for any publish."""
     expected_field: str | None = None
     """A field of the broker's response. A success without it comes from something else."""
-    on_attempt: Callable[[], None] = lambda: None
+    on_attempt: Callable[[], None] | None = None
     """Is called before each attempt."""
+
+    def may_share(self) -> bool:
+        """Whether its first attempt may share a request with others, which has none of its own options."""
+        if not self.combinable or self.headers or self.timeout or self.on_attempt:
+            return False
+        # A name in a path can also be bytes, which JSON cannot hold.
+        return isinstance(self.combinable.topic, str) and isinstance(self.query.get("group", ""), str)
 
 
 class Attempts:
     """Call `next`, send the request, and pass the result to `accept`. Unless that succeeds, `pause` and repeat."""
 
     def __init__(self, nodes: Nodes, request: Request) -> None:
-        self._nodes, self._request = nodes, request
+        self._nodes, self.request = nodes, request
         self._timeout = request.timeout or nodes.timeout
         self._deadline = time.monotonic() + self._timeout
-        query = [
-            (name, str(item))
-            for name, value in request.query.items()
-            if value is not None
-            for item in (value if isinstance(value, list) else (value,))
-        ]
-        self._target = f"/v1{request.path}?{_encode_query(tuple(query))}" if query else f"/v1{request.path}"
         self.content = _encode_body(request.body)
         if (size := len(self.content)) > request.size_max:
             raise errors.InvalidRequestError(f"the request has {size} bytes, and the limit is {request.size_max}")
@@ -106,15 +114,18 @@ class Attempts:
         self._unknown: errors.MortarMQError | None = None
         self.body: Any = None
 
-    def next(self) -> HttpRequest:
-        self._request.on_attempt()
+    def next(self, target: str | None = None) -> HttpRequest:
+        """`target` replaces the path and the query."""
+        if self.request.on_attempt:
+            self.request.on_attempt()
         self._url, self._sent_at = self._nodes.current, time.monotonic()
         self._count += 1
-        headers = {**self._nodes.headers, **self._request.headers}
-        return HttpRequest(self._request.method, parse_url(self._url + self._target), headers, self.content)
+        headers = {**self._nodes.headers, **self.request.headers}
+        url = parse_url(self._url + (target or _target_of(self.request)))
+        return HttpRequest(self.request.method, url, headers, self.content)
 
     def share_attempt(self, other: Attempts) -> None:
-        """Takes the place of `next` if the request of `other` carries this one's message too."""
+        """Takes the place of `next` if the request of `other` carries this one's write too."""
         self._url, self._sent_at = other._url, other._sent_at
         self._count += 1
 
@@ -145,7 +156,7 @@ class Attempts:
                 self._nodes.outage.record_failure(self._url, error.args[0])
         else:
             self.body = result.body
-            if self._request.is_answered_in_headers and b"mortar-offset" in result.headers:
+            if self.request.is_answered_in_headers and b"mortar-offset" in result.headers:
                 self.body = _mortar_headers(result)
             is_stale = self.body is not None and "stale" in self.body
             if self._is_success(result.status):
@@ -171,9 +182,9 @@ class Attempts:
         if isinstance(error, errors.OutcomeUnknownError):
             error = self._note_unknown(error)
         self._failures[self._url] = error
-        if self._request.final_code and self._request.final_code in (error.code, error.subcode):
+        if self.request.final_code and self.request.final_code in (error.code, error.subcode):
             is_transient = False
-        if not is_transient or (self._unknown and not self._request.is_repeatable):
+        if not is_transient or (self._unknown and not self.request.is_repeatable):
             raise self._final(error)
 
         # A password lockout is long, and applies to one node only.
@@ -190,23 +201,23 @@ class Attempts:
         pause = max(backoff * random.uniform(0.5, 1), self._retry_after)
         failures = list(self._failures.values())
         is_hopeless = len(failures) == len(self._nodes.urls) and all(map(is_certificate_error, failures))
-        if is_hopeless or self._request.is_abandoned() or time.monotonic() + pause >= self._deadline:
+        if is_hopeless or self.request.is_abandoned() or time.monotonic() + pause >= self._deadline:
             # A response says more about the cluster than a node that is down.
             raise self._final(max(failures, key=lambda failure: failure.status is not None))
         return pause
 
     def _is_success(self, status: int) -> bool:
-        expected = self._request.expected_field
+        expected = self.request.expected_field
         if status == 204:
-            return expected is None or self._request.method == "GET"
+            return expected is None or self.request.method == "GET"
         return 200 <= status < 300 and self.body is not None and (expected is None or expected in self.body)
 
     def _error_of(self, response: Response) -> errors.MortarMQError:
         error = _error_of_response(self._url, response, self.body or {})
         # A proxy refuses a request that is too large every time.
-        may_be_too_large = self._request.may_be_too_large or self._request.span is not None
+        may_be_too_large = self.request.may_be_too_large or self.request.span is not None
         is_too_large = may_be_too_large and response.status in _TOO_LARGE
-        if error.code is None and self._request.outlasts_proxy and self._nodes.has_connected and not is_too_large:
+        if error.code is None and self.request.outlasts_proxy and self._nodes.has_connected and not is_too_large:
             self._nodes.outage.record_failure(self._url, error.args[0])
             return _copy(error, errors.OutcomeUnknownError)
 
@@ -214,7 +225,7 @@ class Attempts:
         return error
 
     def _note_unknown(self, error: errors.OutcomeUnknownError) -> errors.MortarMQError:
-        if self._request.method == "GET":
+        if self.request.method == "GET":
             return _copy(error, errors.UnavailableError if error.code else errors.UnreachableError)
         self._unknown = self._unknown or error
         self._deadline = min(self._deadline, self._sent_at + _REPEAT_WINDOW)
@@ -241,6 +252,16 @@ def is_certificate_error(error: errors.MortarMQError) -> bool:
 
 def is_temporary(status: int) -> bool:
     return status == 429 or status >= 500
+
+
+def _target_of(request: Request) -> str:
+    query = [
+        (name, str(item))
+        for name, value in request.query.items()
+        if value is not None
+        for item in (value if isinstance(value, list) else (value,))
+    ]
+    return f"/v1{request.path}?{_encode_query(tuple(query))}" if query else f"/v1{request.path}"
 
 
 def _encode_body(body: object) -> bytes:

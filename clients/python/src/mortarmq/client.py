@@ -225,31 +225,43 @@ class Client(_BaseClient[Transport, Latch]):
 
     def _send_with_retries(self, request: Request) -> Any:
         attempts = Attempts(self._nodes, request)
-        result = self._send_combined(request.path, attempts) if request.is_combinable else None
+        result = self._send_combined(attempts) if request.may_share() else None
         while not attempts.accept(result or self._http.send(attempts.next(), attempts.timeouts)):
             result = None
             time.sleep(attempts.pause())
         return attempts.body
 
-    def _send_combined(self, path: str, attempts: Attempts) -> Result | None:
+    def _send_combined(self, attempts: Attempts, *, has_waited: bool = False) -> Result | None:
         batches = self._batches.get()
-        if not (batch := batches.join(path, thread := threading.get_ident(), attempts)):
+        thread = threading.get_ident()
+        if not (batch := batches.join(attempts, thread, None, has_waited=has_waited)):
             return None
 
-        if batch.sender != thread:
-            connect, silence = attempts.timeouts
-            if not batch.done.wait(connect and silence and PATIENCE + connect + silence):
+        if batch.sender == thread:
+            try:
+                if previous := batch.previous:
+                    previous.done.wait(previous.patience())
+                if request := batches.seal(batch):
+                    batches.record(batch, self._http.send(request, attempts.timeouts))
+            finally:
                 batches.finish(batch)
-            return batch.result_of(attempts)
+        else:
+            self._wait_for_sender(batches, batch, attempts)
 
-        try:
-            if batch.previous:
-                batch.previous.wait(PATIENCE)
-            if request := batches.seal(batch):
-                batch.result = self._http.send(request, attempts.timeouts)
-        finally:
-            batches.finish(batch)
+        if batch.must_regroup and not has_waited:
+            return self._send_combined(attempts, has_waited=True)
         return batch.result_of(attempts)
+
+    def _wait_for_sender(self, batches: Batches[Latch], batch: Batch[Latch], attempts: Attempts) -> None:
+        connect, silence = attempts.timeouts
+        try:
+            if batch.done.wait(2 * PATIENCE) or batches.finish_if_open(batch):
+                return
+            if not batch.done.wait(connect and silence and connect + silence):
+                batches.finish(batch)
+        except BaseException:
+            batches.withdraw(batch, attempts)
+            raise
 
 
 class AsyncClient(_BaseClient[AsyncTransport, asyncio.Event]):
@@ -371,7 +383,7 @@ class AsyncClient(_BaseClient[AsyncTransport, asyncio.Event]):
 
     async def _send_with_retries(self, request: Request) -> Any:
         attempts = Attempts(self._nodes, request)
-        shared = await self._send_combined(request.path, attempts) if request.is_combinable else None
+        shared = await self._send_combined(attempts) if request.may_share() else None
         while True:
             result, shared = shared or await self._http.send(attempts.next(), attempts.timeouts), None
             if attempts.discount_if_late(result):
@@ -380,9 +392,9 @@ class AsyncClient(_BaseClient[AsyncTransport, asyncio.Event]):
                 return attempts.body
             await asyncio.sleep(attempts.pause())
 
-    async def _send_combined(self, path: str, attempts: Attempts) -> Result | None:
+    async def _send_combined(self, attempts: Attempts, *, has_waited: bool = False) -> Result | None:
         batches = self._batches.get()
-        if not (batch := batches.join((path, asyncio.get_running_loop()), attempts, attempts)):
+        if not (batch := batches.join(attempts, attempts, asyncio.get_running_loop(), has_waited=has_waited)):
             return None
 
         # The request has a task of its own, so that canceling one call does not affect the others.
@@ -396,14 +408,17 @@ class AsyncClient(_BaseClient[AsyncTransport, asyncio.Event]):
         except asyncio.CancelledError:
             batches.withdraw(batch, attempts)
             raise
+
+        if batch.must_regroup and not has_waited:
+            return await self._send_combined(attempts, has_waited=True)
         return batch.result_of(attempts)
 
     async def _send_batch(
         self, batches: Batches[asyncio.Event], batch: Batch[asyncio.Event], timeouts: Timeouts
     ) -> None:
-        if batch.previous:
+        if previous := batch.previous:
             with suppress(TimeoutError):
-                async with asyncio.timeout(PATIENCE):
-                    await batch.previous.wait()
+                async with asyncio.timeout(previous.patience()):
+                    await previous.done.wait()
         if request := batches.seal(batch):
-            batch.result = await self._http.send(request, timeouts)
+            batches.record(batch, await self._http.send(request, timeouts))

@@ -1,126 +1,198 @@
 /**
- * Lets concurrent publishes to one topic share a request.
+ * Lets the concurrent publishes, saves and transactions of a client share a request.
  *
- * The publishes of one tick go together, and those that find a request in flight wait for it, unless they are many: the
- * broker can sync one request while the application prepares the next. Only their first attempt is shared.
+ * The calls of one tick go together, and those that find a request in flight wait for it, unless they are many: the
+ * broker can sync one request while the application prepares the next. Only their first attempt is shared. After a
+ * failure each call continues alone, with its own idempotency key and its own outcome.
  *
- * The broker stores all messages of a request or none, so after a failure each call continues alone, with its own
- * idempotency key and its own outcome.
+ * A response waits for its slowest write. So a topic whose request has failed temporarily or stalled is set apart: it
+ * has a lane of its own, until a request there ends in time and without such a failure.
  */
 
-import { OutcomeUnknownError } from "../errors.js";
-import type { Attempt } from "../request.js";
+import type { Sent } from "../request.js";
+import { SharedRequest, sizeOf, type Call } from "./writes.js";
 
-/** An attempt that has ended. */
-export interface Sent {
-  url: string;
-  sentAt: number;
-  result: Attempt;
+/** Sends one HTTP request. It rejects only with an error that belongs to the async context of its caller. */
+type Post = (target: string, body: string, signal: AbortSignal | undefined) => Promise<Sent>;
+
+interface WaitingCall extends Call {
+  resolve: (sent: Sent | undefined) => void;
 }
 
+/** A topic that is set apart, or `undefined` for all others. */
+type Lane = string | undefined;
+
 interface Batch {
-  /** The JSON of each message. */
-  messages: string[];
-  messagesMax: number;
+  lane: Lane;
+  calls: WaitingCall[];
+  /** The number of its messages and saves. */
+  count: number;
+  countMax: number;
   size: number;
   isOpen: boolean;
   /** Ends its wait for the previous request. */
-  release: () => void;
-  sent: Promise<Sent>;
+  release?: () => void;
+  /** The batch that waits for this one. */
+  next?: Batch;
 }
 
 export class Combiner {
-  /** The batches of each topic that have no response yet, oldest first. */
-  readonly #pending = new Map<string, Batch[]>();
+  readonly #post: Post;
+  /** The batches of each lane that have neither ended nor stalled, oldest first. */
+  readonly #lanes = new Map<Lane, Batch[]>();
+  readonly #topicsApart = new Set<string>();
 
-  /**
-   * Makes the first attempt of a request whose body has only `messages`, with one message.
-   *
-   * @returns Nothing if the call must send its message alone to learn its outcome.
-   */
-  async attempt(target: string, body: string, send: (body: string) => Promise<Sent>): Promise<Sent | undefined> {
-    if (body.length > SIZE_MAX) return undefined;
-
-    let batch = this.#pending.get(target)?.at(-1);
-    if (!batch?.isOpen || batch.messages.length === batch.messagesMax || batch.size + body.length > SIZE_MAX) {
-      batch = this.#open(target, send);
-    }
-    const index = batch.messages.push(body.slice(PREFIX.length, -SUFFIX.length)) - 1;
-    batch.size += body.length;
-    if (batch.messages.length === MANY) batch.release();
-
-    const sent = await batch.sent;
-    return batch.messages.length === 1 ? sent : shareOf(sent, index, batch.messages.length);
+  constructor(post: Post) {
+    this.#post = post;
   }
 
-  #open(target: string, send: (body: string) => Promise<Sent>): Batch {
-    const pending = this.#pending.getOrInsert(target, []);
-    // A full batch is not waited for, so no call waits for more than one request.
-    const previous = pending.at(-1);
-    const { ended, release } = endOf(previous?.isOpen ? undefined : previous);
+  /** Makes a call's first attempt. Returns nothing if the call must go on alone, or if its signal has aborted. */
+  attempt(call: Call): Promise<Sent | undefined> | undefined {
+    if (sizeOf(call) > SIZE_MAX) return undefined;
+    return new Promise((resolve) => {
+      this.#join(Object.assign(call, { resolve }));
+    });
+  }
 
-    const run = async (): Promise<Sent> => {
-      await ended;
-      // The callers that a response has woken publish again before the next tick.
-      await new Promise((resolve) => {
-        nextTick(resolve);
-      });
+  #join(call: WaitingCall): Batch {
+    const lane = this.#laneOf(call);
+    const count = Math.max(call.messages, 1);
+    const size = sizeOf(call);
 
-      batch.isOpen = false;
-      try {
-        return await send(PREFIX + batch.messages.join(",") + SUFFIX);
-      } finally {
-        pending.splice(pending.indexOf(batch), 1);
-        if (pending.length === 0) this.#pending.delete(target);
-      }
-    };
+    let batch = this.#lanes.get(lane)?.at(-1);
+    if (!batch?.isOpen || batch.count + count > batch.countMax || batch.size + size > SIZE_MAX) {
+      batch = this.#open(lane);
+    }
 
-    // Each further batch may be twice as large, so that a burst needs few connections.
-    const messagesMax = Math.min(MANY * 2 ** pending.length, MESSAGES_MAX);
-    const batch: Batch = { messages: [], messagesMax, size: 0, isOpen: true, release, sent: run() };
-    pending.push(batch);
+    batch.calls.push(call);
+    batch.count += count;
+    batch.size += size;
+    if (batch.count >= MANY) batch.release?.();
     return batch;
   }
-}
 
-function endOf(batch: Batch | undefined): { ended?: Promise<void>; release: () => void } {
-  let release = (): void => undefined;
-  if (!batch) return { release };
-
-  const ended = new Promise<void>((resolve) => {
-    const timer = setTimeout(resolve, PATIENCE_MS);
-    release = () => {
-      clearTimeout(timer);
-      resolve();
-    };
-    batch.sent.then(release, release);
-  });
-  return { ended, release };
-}
-
-/** What a request with `count` messages has done for one of them. */
-function shareOf({ url, sentAt, result }: Sent, index: number, count: number): Sent | undefined {
-  if ("body" in result) {
-    const stored = (result.body as { messages?: unknown } | undefined)?.messages;
-    const share =
-      Array.isArray(stored) && stored.length === count
-        ? { body: { messages: [stored[index] as unknown] } }
-        : { error: new OutcomeUnknownError(`${url} did not report where each message is stored`) };
-    return { url, sentAt, result: share };
+  #laneOf({ topic }: Call): Lane {
+    return this.#topicsApart.has(topic) ? topic : undefined;
   }
 
-  // A refusal may be due to another message, or to their number.
-  const isRefusal = result.error.outcome === "refused" && result.error.status !== undefined;
-  return isRefusal ? undefined : { url, sentAt, result };
+  #open(lane: Lane): Batch {
+    const pending = this.#lanes.getOrInsert(lane, []);
+    const previous = pending.at(-1);
+    // Each further batch may be twice as large, so that a burst needs few connections.
+    const countMax = Math.min(MANY * 2 ** pending.length, COUNT_MAX);
+    const batch: Batch = { lane, calls: [], count: 0, countMax, size: 0, isOpen: true };
+    pending.push(batch);
+
+    // The callers that a response has woken write again before the next tick.
+    const sendSoon = (): void => {
+      nextTick(() => void this.#send(batch));
+    };
+    // A full batch is not waited for, so no call waits for more than one request.
+    if (previous && !previous.isOpen) {
+      previous.next = batch;
+      // The promise keeps the async context of this caller for the request.
+      void new Promise<void>((resolve) => (batch.release = resolve)).then(sendSoon);
+    } else {
+      sendSoon();
+    }
+    return batch;
+  }
+
+  async #send(batch: Batch): Promise<void> {
+    const calls = this.#seal(batch);
+    if (calls.length === 0) {
+      this.#retire(batch);
+      return;
+    }
+
+    const timer = setTimeout(() => {
+      this.#setApart(calls.map(({ topic }) => topic));
+      this.#retire(batch);
+    }, PATIENCE_MS);
+    const { signal, stopListening } = abortOfAll(calls);
+    try {
+      const request = new SharedRequest(calls);
+      const sent = await this.#post(request.target, request.body, signal);
+      // A stalled request does not show which topic was slow, and the others may have succeeded since.
+      if (this.#isPending(batch)) {
+        if (batch.lane !== undefined) this.#topicsApart.delete(batch.lane);
+        this.#setApart(request.failedTopics(sent));
+      }
+      request.divide(sent, (call, share) => {
+        call.resolve(share);
+      });
+    } catch {
+      for (const call of calls) call.resolve(undefined);
+    } finally {
+      clearTimeout(timer);
+      stopListening?.();
+      this.#retire(batch);
+    }
+  }
+
+  /** Admits no more calls, and returns those that still belong in the request. */
+  #seal(batch: Batch): WaitingCall[] {
+    batch.isOpen = false;
+    const calls = [];
+    for (const call of batch.calls) {
+      if (call.signal?.aborted) {
+        call.resolve(undefined);
+      } else if (batch.lane === undefined && this.#topicsApart.has(call.topic)) {
+        // The call has already waited for the request that has set its topic apart.
+        this.#join(call).release?.();
+      } else {
+        calls.push(call);
+      }
+    }
+    return calls;
+  }
+
+  #isPending(batch: Batch): boolean {
+    return this.#lanes.get(batch.lane)?.includes(batch) ?? false;
+  }
+
+  #retire(batch: Batch): void {
+    const others = this.#lanes.get(batch.lane)?.filter((it) => it !== batch) ?? [];
+    if (others.length > 0) this.#lanes.set(batch.lane, others);
+    else this.#lanes.delete(batch.lane);
+    batch.next?.release?.();
+  }
+
+  #setApart(topics: string[]): void {
+    if (this.#topicsApart.size > TOPICS_APART_MAX) this.#topicsApart.clear();
+    for (const topic of topics) this.#topicsApart.add(topic);
+  }
+}
+
+/** Lets each call leave its request when its signal aborts. The returned signal aborts when all have left. */
+function abortOfAll(calls: WaitingCall[]): { signal?: AbortSignal; stopListening?: () => void } {
+  if (calls.length === 1) return { signal: calls[0]?.signal };
+
+  // The calls of a plain worker have one signal, and Node.js warns of more than ten listeners.
+  const groups = Map.groupBy(calls, (call) => call.signal);
+  const controller = groups.has(undefined) ? undefined : new AbortController();
+  const leave = ({ target }: Event): void => {
+    for (const call of groups.get(target as AbortSignal) ?? []) call.resolve(undefined);
+    groups.delete(target as AbortSignal);
+    if (groups.size === 0) controller?.abort();
+  };
+
+  for (const signal of groups.keys()) signal?.addEventListener("abort", leave, { once: true });
+  const stopListening = (): void => {
+    for (const signal of groups.keys()) signal?.removeEventListener("abort", leave);
+  };
+  return { signal: controller?.signal, stopListening };
 }
 
 /** It keeps working when a test fakes the timers. */
 const nextTick = process.nextTick.bind(process);
-/** The longest wait for the previous request, which may have gone to a node that hangs. */
+/** A request that takes longer has stalled, perhaps at a node or a shard that hangs. Nothing waits for it any more. */
 const PATIENCE_MS = 100;
-/** This many messages take the application about as long as a request takes the broker. */
+/** This many calls take the application about as long as a request takes the broker. */
 const MANY = 32;
-const MESSAGES_MAX = 1000;
+/** The broker's limit on the writes of a request, and on its messages. */
+const COUNT_MAX = 1000;
 /** In characters of up to three bytes, and so below the limits of proxies. A larger request would save no more time. */
 const SIZE_MAX = 256 * 2 ** 10;
-const [PREFIX, SUFFIX] = ['{"messages":[', "]}"];
+/** A topic that is never written again would stay apart for good. Forgetting one only risks one more stall. */
+const TOPICS_APART_MAX = 10_000;

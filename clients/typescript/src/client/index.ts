@@ -11,7 +11,6 @@ import { path, send, transaction, type Request } from "../request.js";
 import { shared, shareClasses } from "../copies.js";
 import type { Balance, Binding, DeadLetterCounts, Dropped, Exchange, ExchangeType, Group } from "../views.js";
 import type { Job, Moved, Schedule, Topic, TopicSummary, Trace } from "../views.js";
-import { Combiner } from "./combine.js";
 import { listDeadLetters, settleRequest, type Selection } from "./dead-letters.js";
 import { bindingRequest, createRequest, exchangeRequest, routeRequest } from "./exchanges.js";
 import type { ExchangeOptions, Routed, RouteOptions } from "./exchanges.js";
@@ -43,7 +42,6 @@ const nodesByClient = shared("nodes", () => new WeakMap<Client, Nodes>());
 /** A client. It connects with its first request, and needs no closing. */
 export class Client {
   readonly #nodes: Nodes;
-  readonly #combiner = new Combiner();
 
   constructor(options: ClientOptions | string | string[] = {}) {
     if (arguments.length > 1) throw new TypeError("Client takes one argument: pass `{ urls, ...options }`");
@@ -63,7 +61,7 @@ export class Client {
     checkNames(options, PUBLISH_OPTIONS);
     const idempotencyKey = options.idempotencyKey ?? randomUUID();
     const message = { ...options, value, idempotencyKey };
-    const [published] = await produce(this.#nodes, topic, [message], idempotencyKey, { combiner: this.#combiner });
+    const [published] = await produce(this.#nodes, topic, [message], idempotencyKey);
     return published as Published;
   }
 

@@ -20,10 +20,11 @@ export async function produce(
   topic: string,
   messages: readonly Outgoing[],
   identity: string,
-  options: Pick<Request, "headers" | "combiner" | "signal" | "sizeMax">,
+  options?: Pick<Request, "headers" | "signal" | "sizeMax">,
 ): Promise<Published[]> {
   const body = { messages: encodeBatch(messages) };
   const request: Request = { method: "POST", path: path(topic, "produce", "batch"), body, span: { topic }, ...options };
+  request.combinable = { kind: "produce", topic, messages: messages.length };
   return locations(topic, await storeOnce(nodes, request, identity));
 }
 

@@ -68,7 +68,8 @@ export class StepRequests {
 
   /** @param queued For a save, returns the bodies of the saves that wait behind it. */
   send<T>(action: string, request: Request, queued?: () => object[]): Promise<T> {
-    const options = { hasConnected: true, signal: this.signal };
+    const options: Partial<Request> = { hasConnected: true, signal: this.signal };
+    if (isSave(request)) options.combinable = { kind: "save", topic: this.#attempt.fields.topic, messages: 0 };
     const sending = repeat(this.#persistence, action, () => send<T>(nodesOf(this.#client), { ...request, ...options }));
     return waitForBroker(this.#attempt, sending, () => unstored(this.#attempt, request, queued));
   }
@@ -101,11 +102,16 @@ export class StepRequests {
 }
 
 /** The finished work that depends on a request, or nothing if the job does not wait for it. */
-function unstored(attempt: Attempt, { path, query, body = {} }: Request, queued?: () => object[]): Write[] | undefined {
-  if (query?.settle !== "save") return [];
+function unstored(attempt: Attempt, request: Request, queued?: () => object[]): Write[] | undefined {
+  if (!isSave(request)) return [];
+  const { path, query, body = {} } = request;
   const bodies = [body, ...(queued?.() ?? [])];
   const isAwaited = bodies.some((it) => hasStep(it) || ("output" in it && !attempt.isInFunction));
   return isAwaited ? bodies.map((it) => ({ path, query, body: it })) : undefined;
+}
+
+function isSave({ query }: Request): boolean {
+  return query?.settle === "save";
 }
 
 /** Progress and output are saved in the background, while the job runs. */

@@ -11,7 +11,7 @@ from urllib.parse import quote
 
 from .. import views
 from .._durations import Duration
-from .._retry import Request, Sending
+from .._retry import Combinable, Request, Sending
 from ..errors import ConflictError, OutcomeUnknownError, RefusedError
 from ..message import DeadLetter, Delivery, Message, Outgoing, Published, check_str, decode, encode_batch, log
 from .settings import check_existing, encode_settings
@@ -332,7 +332,9 @@ def transaction(source: str, group: str, handles: list[str], target: str, messag
     """It needs no idempotency key: the commit ends the leases, so a repeat is refused."""
     body = {"receipt_handles": handles, "topic": target, "messages": messages}
     route = path(source, "transaction")
-    return Request("POST", route, {"group": group}, body, size_max=_TRANSACTION_BYTES_MAX, span=Sending(target))
+    request = Request("POST", route, {"group": group}, body, size_max=_TRANSACTION_BYTES_MAX, span=Sending(target))
+    request.combinable = Combinable("transaction", source, len(messages))
+    return request
 
 
 def start_children(
@@ -351,7 +353,7 @@ def _produce(
 ) -> Operation[list[Published]]:
     route = path(topic, "produce", "batch")
     request = Request("POST", route, body={"messages": messages}, headers=headers, span=Sending(topic))
-    request.is_combinable = len(messages) == 1 and not headers
+    request.combinable = Combinable("produce", topic, len(messages))
     return _published(topic, (yield from store_once(request, identity)))
 
 

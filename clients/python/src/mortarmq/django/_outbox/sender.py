@@ -207,7 +207,7 @@ class Sender:
 
         def send(request: Request) -> Any:
             give_up_at = time.monotonic() + _RETRY_FOR
-            request = replace(request, is_abandoned=lambda: time.monotonic() > give_up_at, is_combinable=False)
+            request = replace(request, is_abandoned=lambda: time.monotonic() > give_up_at)
             return client._send(replace(request, on_attempt=check_age, final_code=_FULL))
 
         return client._run(operation, send)

@@ -8,7 +8,7 @@ from typing import Any
 from ..._dispatcher.clock import monotonic
 from ..._dispatcher.protocol import LEASE_ENDS_AT, Write
 from ..._operations import Operation, blocking, path
-from ..._retry import TRANSIENT, Request
+from ..._retry import TRANSIENT, Combinable, Request
 from ...client import Client
 from ...errors import StaleLeaseError
 from .._storage import StoreError
@@ -32,6 +32,8 @@ def perform[T](
     def send(request: Request) -> Any:
         nonlocal is_save
         is_save = request.query.get("settle") == "save"
+        if is_save:
+            request.combinable = Combinable("save", execution.message.topic)
         request.is_abandoned = lambda: execution.was_stopped or is_over()
         request.outlasts_proxy = request.may_be_too_large = True
         return client._send(request)
