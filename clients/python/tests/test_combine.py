@@ -158,13 +158,14 @@ def test_p3_writes_whose_response_is_lost_are_stored_once(broker, client, topics
     assert (texts(client, other), texts(client, target)) == (["a"], ["out"])
 
 
-def test_a_call_with_its_own_headers_shares_no_request(topics, at_once, joined):
-    def publish_batch(client):
-        joined.append(1)
-        return client.publish_batch(topics[0], [1], idempotency_key="k")[0].deduplicated
+def test_a_call_with_its_own_headers_shares_no_request(broker, topic):
+    async def publish_both():
+        async with AsyncClient(broker.url) as client:
+            calls = client.publish(topic, 1), client.publish_batch(topic, [1], idempotency_key="k")
+            _, (published,) = await asyncio.gather(*calls)
+            return published.deduplicated
 
-    calls = [publish_batch, publish(topics[1], 1)]
-    assert [at_once(calls)[0][0] for _ in range(2)] == [False, True]
+    assert [asyncio.run(publish_both()) for _ in range(2)] == [False, True]
 
 
 def test_p3_calls_with_one_idempotency_key_store_one_message(client, topic, together):
