@@ -158,6 +158,27 @@ def test_p3_writes_whose_response_is_lost_are_stored_once(broker, client, topics
     assert (texts(client, other), texts(client, target)) == (["a"], ["out"])
 
 
+@pytest.mark.parametrize("status", [403, 404, 405])
+def test_publishes_share_requests_by_topic_if_a_gateway_blocks_the_route(broker, client, topics, at_once, status):
+    source, *targets = topics
+    client.publish_batch(source, range(2))
+    saves = [save(source, handle) for handle in lease(broker, source)]
+    calls = [*saves, *(publish(topic, "a") for topic in targets * 2)]
+
+    assert at_once(calls, lambda _: httpx.Response(status))[1].count("writes") == 1
+    results, routes = at_once(calls)
+    assert (results[:2], set(routes)) == ([None, None], {"ack", "batch"})
+    assert [texts(client, topic) for topic in targets] == [["a"] * 4] * 2
+
+
+def test_an_empty_group_is_the_default_in_a_shared_request(broker, client, topics, at_once):
+    source, target, other = topics
+    client.publish(source, 1)
+    handles = lease(broker, source)
+    at_once([publish(other, "a"), lambda it: it.ack_and_publish(source, handles, target, ["out"], group="")])
+    assert texts(client, target) == ["out"]
+
+
 def test_a_call_with_its_own_headers_shares_no_request(broker, topic):
     async def publish_both():
         async with AsyncClient(broker.url) as client:

@@ -134,6 +134,34 @@ for (const [name, replace] of Object.entries({ lost: badGateway, empty: () => ne
   });
 }
 
+for (const status of [403, 404, 405]) {
+  test(`publishes share requests by topic if a gateway blocks the route with ${status}`, async (t) => {
+    const [source, ...targets] = await newTopics(3);
+    await client.publishBatch(source, batchOf(2));
+    const handles = await lease(source);
+    const { own, routes } = await relay(t, (url, forward) =>
+      url === "/v1/writes" ? new Response("", { status }) : forward(),
+    );
+
+    const round = async () => {
+      const publishes = [...targets, ...targets].map((topic) => own.publish(topic, "a"));
+      await Promise.all([...publishes, ...handles.map((handle) => save(own, source, handle))]);
+      return routes.splice(0).sort();
+    };
+    const ownRoutes = ["ack", "ack", "batch", "batch"];
+    assert.deepEqual([await round(), await round()], [[...ownRoutes, "writes"], ownRoutes]);
+    assert.deepEqual(await Promise.all(targets.map(texts)), Array(2).fill(Array(4).fill("a")));
+  });
+}
+
+test("an empty group is the default in a shared request", async () => {
+  const [source, target, other] = await newTopics(3);
+  await client.publish(source, 1);
+  const [own, handles] = [new Client(broker.url), await lease(source)];
+  await Promise.all([own.publish(other, 1), own.ackAndPublish(source, handles, target, batchOf(1), { group: "" })]);
+  assert.equal((await texts(target)).length, 1);
+});
+
 test("a call with its own headers shares no request", async () => {
   const [first, second] = await newTopics(2);
   const round = () => [client.publishBatch(first, batchOf(1), { idempotencyKey: "k" }), client.publish(second, 1)];

@@ -59,7 +59,7 @@ class Batch[E: (Latch, asyncio.Event)]:
     size = 0
     is_open = True
     must_regroup = False
-    """Whether it was not sent, because one of its topics was set apart while it waited."""
+    """Whether it has stored nothing, because one of its topics was set apart while it waited, or it was blocked."""
     request: SharedRequest | None = None
     """A lone call needs none."""
     stalls_at = 0.0
@@ -96,6 +96,8 @@ class Batches[E: (Latch, asyncio.Event)]:
         self._lock = threading.Lock()
         self._latest: dict[_Lane, Batch[E]] = {}
         self._topics_apart: set[str] = set()
+        self._is_blocked = False
+        """Whether a gateway has refused the shared route. Only the publishes to one topic can then share a request."""
 
     def join(
         self, call: Attempts, caller: Hashable, loop: asyncio.AbstractEventLoop | None, *, has_waited: bool
@@ -104,14 +106,14 @@ class Batches[E: (Latch, asyncio.Event)]:
 
         A signal handler may publish in the middle of another publish, so no caller ever waits for itself.
         """
-        _, topic, messages = combinable_of(call)
+        kind, topic, messages = combinable_of(call)
         count = max(messages, 1)
         size = len(call.content)
-        if size > _BYTES_MAX or self._lock.locked():
+        if size > _BYTES_MAX or (self._is_blocked and kind != "produce") or self._lock.locked():
             return None
 
         with self._lock:
-            lane = (loop, topic if topic in self._topics_apart else None)
+            lane = (loop, topic if self._is_blocked or topic in self._topics_apart else None)
             batch = self._latest.get(lane)
             if batch and batch.sender == caller:
                 return None
@@ -161,6 +163,8 @@ class Batches[E: (Latch, asyncio.Event)]:
         failed: Collection[str]
         if batch.request:
             batch.shares, failed = batch.request.divide(result)
+            if batch.request.is_blocked(result):
+                self._is_blocked = batch.must_regroup = True
         else:
             batch.shares = dict.fromkeys(batch.calls, result)
             failed = batch.calls.values() if has_failed_temporarily(result) else ()

@@ -38,6 +38,10 @@ class SharedRequest:
                 if call is not first:
                     call.share_attempt(first)
 
+    def is_blocked(self, result: Result) -> bool:
+        """Whether a gateway does not pass `POST /v1/writes` on."""
+        return len(self._writes) > 1 and isinstance(result, Response) and result.status in (403, 404, 405)
+
     def divide(self, result: Result) -> tuple[dict[Attempts, Result | None], set[str]]:
         """Returns what each call's own route would have responded, and the topics that have failed temporarily.
 
@@ -83,7 +87,8 @@ def combinable_of(call: Attempts) -> Combinable:
 def _encode(write: _Write) -> bytes:
     kind, topic, _ = combinable_of(write[0])
     query = write[0].request.query
-    members = {"topic": topic} | {name: query[name] for name in ("group", "receipt_handle") if name in query}
+    # In a query, an empty group stands for the default.
+    members = {"topic": topic} | {name: query[name] for name in ("group", "receipt_handle") if query.get(name)}
     return f'{_encode_names(members)[:-1]},"{kind}":'.encode() + _body_of(write) + b"}"
 
 

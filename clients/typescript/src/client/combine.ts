@@ -41,6 +41,8 @@ export class Combiner {
   /** The batches of each lane that have neither ended nor stalled, oldest first. */
   readonly #lanes = new Map<Lane, Batch[]>();
   readonly #topicsApart = new Set<string>();
+  /** Whether a gateway has refused the shared route. Only the publishes to one topic can then share a request. */
+  #isBlocked = false;
 
   constructor(post: Post) {
     this.#post = post;
@@ -54,7 +56,12 @@ export class Combiner {
     });
   }
 
-  #join(call: WaitingCall): Batch {
+  #join(call: WaitingCall): Batch | undefined {
+    if (this.#isBlocked && call.kind !== "produce") {
+      call.resolve(undefined);
+      return undefined;
+    }
+
     const lane = this.#laneOf(call);
     const count = Math.max(call.messages, 1);
     const size = sizeOf(call);
@@ -72,7 +79,7 @@ export class Combiner {
   }
 
   #laneOf({ topic }: Call): Lane {
-    return this.#topicsApart.has(topic) ? topic : undefined;
+    return this.#isBlocked || this.#topicsApart.has(topic) ? topic : undefined;
   }
 
   #open(lane: Lane): Batch {
@@ -113,6 +120,12 @@ export class Combiner {
     try {
       const request = new SharedRequest(calls);
       const sent = await this.#post(request.target, request.body, signal);
+      if (request.isBlocked(sent)) {
+        this.#isBlocked = true;
+        for (const call of calls) this.#join(call);
+        return;
+      }
+
       // A stalled request does not show which topic was slow, and the others may have succeeded since.
       if (this.#isPending(batch)) {
         if (batch.lane !== undefined) this.#topicsApart.delete(batch.lane);
@@ -137,9 +150,9 @@ export class Combiner {
     for (const call of batch.calls) {
       if (call.signal?.aborted) {
         call.resolve(undefined);
-      } else if (batch.lane === undefined && this.#topicsApart.has(call.topic)) {
+      } else if (batch.lane === undefined && this.#laneOf(call) !== undefined) {
         // The call has already waited for the request that has set its topic apart.
-        this.#join(call).release?.();
+        this.#join(call)?.release?.();
       } else {
         calls.push(call);
       }

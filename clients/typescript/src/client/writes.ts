@@ -42,6 +42,11 @@ export class SharedRequest<C extends Call> {
     this.body = only ? bodyOf(only) : `{"writes":[${this.#writes.map(encode).join(",")}]}`;
   }
 
+  /** Whether a gateway does not pass `POST /v1/writes` on. */
+  isBlocked({ reply }: Sent): boolean {
+    return this.#writes.length > 1 && reply !== undefined && [403, 404, 405].includes(reply.status);
+  }
+
   /** Reports what each call's own route would have responded, or nothing if the call must go alone to find out. */
   divide(sent: Sent, report: (call: C, share: Sent | undefined) => void): void {
     const { url, sentAt } = sent;
@@ -82,7 +87,9 @@ export function sizeOf({ target, body }: Call): number {
 
 function encode(write: Write<Call>): string {
   const { kind, topic, query } = write[0];
-  const members = JSON.stringify({ topic, group: query?.group, receipt_handle: query?.receipt_handle });
+  // In a query, an empty group stands for the default.
+  const group = query?.group === "" ? undefined : query?.group;
+  const members = JSON.stringify({ topic, group, receipt_handle: query?.receipt_handle });
   return `${members.slice(0, -1)},"${kind}":${bodyOf(write)}}`;
 }
 
