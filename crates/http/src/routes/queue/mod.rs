@@ -27,9 +27,14 @@ use mortarmq_types::{Partition, Position};
 use crate::parameters::Parameters;
 use crate::refusal::Refusal;
 
-/// The `group` parameter. Without it, a request uses the topic's queue.
+/// The `group` parameter.
 fn group_of(parameters: &Parameters) -> Result<String, Refusal> {
-    Ok(parameters.text("group")?.filter(|group| !group.is_empty()).unwrap_or_else(|| QUEUE_GROUP.to_owned()))
+    Ok(group_or_default(parameters.text("group")?.as_deref()).to_owned())
+}
+
+/// Without a group, a request uses the topic's queue.
+fn group_or_default(group: Option<&str>) -> &str {
+    group.filter(|group| !group.is_empty()).unwrap_or(QUEUE_GROUP)
 }
 
 /// The `partition` parameter. The node checks it against the topic.

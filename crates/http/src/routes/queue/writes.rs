@@ -9,7 +9,6 @@ use mortarmq_admin_api::ErrorBody;
 use mortarmq_calls::Receipt;
 use mortarmq_service::Publish;
 use mortarmq_shard::SettleKind;
-use mortarmq_shard::queue::QUEUE_GROUP;
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 use utoipa::ToSchema;
@@ -19,7 +18,7 @@ use super::ack::outcome_of;
 use super::options::{publish, refuse_options};
 use super::save_body::parse_save;
 use super::transaction::{self, Terms};
-use super::{batch, handle, produce_batch};
+use super::{batch, group_or_default, handle, produce_batch};
 use crate::body::{self, Bounded, RawBody};
 use crate::intake::Context;
 use crate::parameters::Headers;
@@ -113,7 +112,13 @@ pub(crate) async fn answer(node: Context, body: RawBody, Headers(headers): Heade
     }
 
     let results = node.queue().write_together(writes).await;
-    json(&WritesResponse { results: results.into_iter().map(WriteResult::new).collect() })
+    let results: Vec<_> = results.into_iter().map(WriteResult::new).collect();
+
+    // Operators watch these statuses, which the 200 of the request would hide.
+    for failed in results.iter().filter(|result| result.error.is_some()) {
+        node.api.process.count_request("POST", "/v1/writes", failed.status);
+    }
+    json(&WritesResponse { results })
 }
 
 impl WriteItem<'_> {
@@ -140,7 +145,7 @@ impl WriteItem<'_> {
 
     /// Returns where the write has stored its messages, if it has any.
     async fn run(&self, node: &Context, write: Write) -> Result<Option<Accepted>, Refusal> {
-        let (topic, group) = (&*self.topic, self.group.as_deref().unwrap_or(QUEUE_GROUP));
+        let (topic, group) = (&*self.topic, group_or_default(self.group.as_deref()));
 
         // Every write would otherwise have the size of the largest of these futures.
         match write {

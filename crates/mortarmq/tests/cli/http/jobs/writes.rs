@@ -34,7 +34,8 @@ fn writes_of_each_kind_survive_a_kill_and_are_safe_to_repeat() {
     let held = [mail.take(""), mail.take("")];
 
     let keyed = json!({"topic": "report", "produce": {"messages": [{"payload": 1, "idempotency_key": "a"}]}});
-    let writes = json!([keyed, save(&held[0], json!({"page": 7})), commit(&held[1], "report")]);
+    let mut writes = json!([keyed, save(&held[0], json!({"page": 7})), commit(&held[1], "report")]);
+    writes[1]["group"] = json!("");
     let first = write(api, writes.clone());
     assert_eq!(column(&first, "status"), json!([202, 204, 202]));
 
@@ -75,6 +76,7 @@ fn each_write_fails_by_itself() {
     assert_eq!(results[1]["outcome"], "refused");
     assert!(results[1]["retry_after_ms"].as_u64() > Some(0), "{results}");
     assert_eq!((mail.stored(), full.stored()), (3, 0));
+    assert!(mail.api.get("/metrics").text.contains(r#"route="/v1/writes",status="410"} 1"#));
 }
 
 #[test]
