@@ -32,7 +32,7 @@ class Broker:
         lease = next((it for it in self.leases.values() if it["id"] in words), None)
         match verb:
             case "enqueue":
-                flags = dict.fromkeys(words[1:], True) | {"key": options.get("key")}
+                flags = dict.fromkeys(words[1:], True) | {name: options.get(name) for name in ("key", "cause")}
                 self._ready.append({"id": words[0], "topic": options.get("task", "plain"), "attempt": 1} | flags)
             case "cancel":
                 lease["canceled"] = True
@@ -96,7 +96,8 @@ class Broker:
 
         topic = min((job["topic"] for job in jobs), key=lambda it: receive["running"].get(it, 0))
         messages = []
-        for job in [it for it in jobs if it["topic"] == topic][: receive["max"]]:
+        ahead = 0 if self._limit else receive.get("ahead", {}).get(topic, 0)
+        for job in [it for it in jobs if it["topic"] == topic][: receive["max"] + ahead]:
             self._ready.remove(job)
             handle = f"{job['id']}:{next(self._handles)}"
             messages.append(job | {"receipt_handle": handle, "lease_ms": round(self._lease * 1000)})

@@ -6,6 +6,7 @@ import math
 from mortarmq._command.channel import Exit, Log, Logged
 from mortarmq._dispatcher import protocol
 from mortarmq._dispatcher.protocol import LEASE_ENDS_AT, Conclusion, Settlement
+from mortarmq.tasks._runner.held import HeldJobs
 
 HEARTBEAT_INTERVAL = 0.25
 REPORTS = {"wait": protocol.Waiting, "wake": protocol.Resuming, "advance": protocol.Advanced}
@@ -24,6 +25,7 @@ class Runner:
         self._record = record
         self._report = report
         self._ids = {}
+        self._held = HeldJobs()
         self._returned = set()
         self._beat_at = -math.inf
         self._loop_holder = None
@@ -48,8 +50,7 @@ class Runner:
         number = job["number"]
         match verb:
             case "finish":
-                del self.jobs[words[0]]
-                self._report(protocol.Finished(number, tuple(settlement_of(words[1:], options))))
+                self._finish(self.jobs.pop(words[0]), settlement_of(words[1:], options), float(options.get("took", 1)))
             case "enter" | "leave":
                 self._report(protocol.Stepping(number, verb == "enter"))
             case "return":
@@ -68,9 +69,17 @@ class Runner:
                 self._loop_holder = number
                 self._loop_held_at = self._clock.now
             case _:
+                job["has_waited"] |= verb == "wait"
                 self._report(REPORTS[verb](number))
 
+    def _finish(self, job, settlement, seconds):
+        self._held.record_end(job["number"], job, settlement)
+        self._report(protocol.Finished(job["number"], tuple(settlement), seconds))
+        if not job["has_waited"] and (held := self._held.take(job["topic"], self._clock.now)):
+            self._start(protocol.Start([(held.number, held.message)], held.start_by))
+
     def _handle(self, command):
+        self._held.handle(command, self._clock.now)
         match command:
             case protocol.Start():
                 self._start(command)
@@ -98,7 +107,7 @@ class Runner:
 
         for number, message in command.jobs:
             self._ids[number] = message["id"]
-            self.jobs[message["id"]] = message | {"number": number}
+            self.jobs[message["id"]] = message | {"number": number, "has_waited": False}
             lease = self._broker.leases.get(message["receipt_handle"])
             is_leased = lease and message[LEASE_ENDS_AT] <= lease["ends_at"]
             self._record("start", message["id"], "in", self._name, *["beyond its lease"] * (not is_leased))

@@ -1,5 +1,6 @@
 """Puts a real worker on the fake clock, between the fake broker and fake runners."""
 
+import dataclasses
 import functools
 import logging
 import select
@@ -127,6 +128,7 @@ class World:
 
         slots, processes, max_jobs = (int(self._settings[it]) for it in ("slots", "processes", "max-jobs"))
         arguments = Arguments("app", None, slots, processes, self._settings["grace"], max_jobs, MEMORY_MAX, None)
+        arguments = dataclasses.replace(arguments, lease_ahead=bool(self._settings["ahead"]))
         command = supervisor.Supervisor(arguments)
         return lambda: command._on_signal(signal.SIGTERM, None), command.run
 
@@ -175,5 +177,6 @@ class World:
         self._patch(worker, "LocalDispatcher", prefetching)
         app = App(self._connect())
         app.task(name="plain")(lambda: None)
-        program = TaskWorker(app, concurrency=int(self._settings["slots"]), grace=self._settings["grace"])
+        slots, grace, ahead = (self._settings[it] for it in ("slots", "grace", "ahead"))
+        program = TaskWorker(app, concurrency=int(slots), grace=grace, lease_ahead=bool(ahead))
         return program.stop, run

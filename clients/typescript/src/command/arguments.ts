@@ -17,6 +17,7 @@ A second signal ends it at once.
   --health-port PORT  Answer /healthz and /readyz on this port of all interfaces
   --exit-when-idle SECONDS
                       Exit with status 0 after this long without a job (default: never)
+  --no-lease-ahead    Lease even short jobs only for free slots
   --help              Show this text`;
 
 /** A mistake in the command line, which needs no stack trace. */
@@ -36,6 +37,7 @@ export interface Arguments {
   maxMemoryBytes: number | undefined;
   healthPort: number | undefined;
   exitWhenIdleMs: number | undefined;
+  leaseAhead: boolean;
 }
 
 export function parseArguments(args: string[]): Arguments | "help" {
@@ -64,6 +66,7 @@ export function parseArguments(args: string[]): Arguments | "help" {
     maxMemoryBytes: size("--max-memory", values["max-memory"]),
     healthPort,
     exitWhenIdleMs,
+    leaseAhead: !values["no-lease-ahead"],
   };
 }
 
@@ -113,6 +116,7 @@ const SYNTAX = {
     "max-memory": { type: "string" },
     "health-port": { type: "string" },
     "exit-when-idle": { type: "string" },
+    "no-lease-ahead": { type: "boolean" },
     help: { type: "boolean", short: "h" },
   },
 } as const;

@@ -14,6 +14,7 @@ import { formatBytes } from "./system.js";
 
 export interface PoolOptions extends RunnerStateOptions {
   processes: number;
+  leaseAhead: boolean;
   /** How long a process may take to import the app. */
   startMaxMs: number;
   spawn: () => Subprocess;
@@ -93,6 +94,11 @@ export class Pool implements Dispatcher {
     let free = 0;
     for (const runner of this.#runners) free += runner.capacity(now);
     return Math.min(free, this.size - this.#jobs.taken);
+  }
+
+  batchMax(now: number): number {
+    if (!this.#options.leaseAhead) return 0;
+    return Math.min(...[...this.#runners].filter((runner) => runner.capacity(now) > 0).map(({ jobsLeft }) => jobsLeft));
   }
 
   place(job: Job, now: number): void {

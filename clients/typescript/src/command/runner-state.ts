@@ -50,11 +50,15 @@ export class RunnerState extends Slots {
     return Math.min(this.#killAt, ...times);
   }
 
+  /** How many more jobs the process may be given. */
+  get jobsLeft(): number {
+    return this.#options.maxJobs - this.#jobsSent;
+  }
+
   /** How many jobs the process can start now. */
   capacity(now: number): number {
     if (this.state !== "serving" || this.blockedMs(now) > 0) return 0;
-    const { concurrency, maxJobs } = this.#options;
-    return Math.max(Math.min(concurrency - this.taken, maxJobs - this.#jobsSent), 0);
+    return Math.max(Math.min(this.#options.concurrency - this.taken, this.jobsLeft), 0);
   }
 
   isHung(now: number): boolean {
@@ -67,12 +71,13 @@ export class RunnerState extends Slots {
     super.start(job, monotonicMs() + START_WAIT_MS);
     // This clock is read second, so the child never starts a job that the parent has released.
     this.#startBy.set(job, performance.now() + START_WAIT_MS);
+    this.#countJob();
+  }
 
-    if (++this.#jobsSent < this.#options.maxJobs || this.suspect) return;
-    this.state = "retired";
-    this.#options.log.info(
-      `mortarmq-worker: process ${this.child.pid} has had ${this.#jobsSent} jobs, and is replaced`,
-    );
+  override hold(job: Job): boolean {
+    if (this.state !== "serving") return false;
+    this.#countJob();
+    return super.hold(job);
   }
 
   /** Applies the limits of time and memory. The child's reports from before `now` must have been handled. */
@@ -114,6 +119,14 @@ export class RunnerState extends Slots {
   kill(): void {
     this.state = "ending";
     this.child.kill();
+  }
+
+  #countJob(): void {
+    if (++this.#jobsSent < this.#options.maxJobs || this.suspect) return;
+    this.state = "retired";
+    this.#options.log.info(
+      `mortarmq-worker: process ${this.child.pid} has had ${this.#jobsSent} jobs, and is replaced`,
+    );
   }
 
   #releaseUnstarted(now: number): void {

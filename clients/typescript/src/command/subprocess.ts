@@ -73,7 +73,7 @@ export class Subprocess {
   }
 
   send(message: ParentMessage): void {
-    if (message.type === "start") {
+    if (message.type === "start" || message.type === "hold") {
       const { leaseEndsAt, startBy } = message;
       const offsetMs = this.#clockOffsetMs;
       message = { ...message, leaseEndsAt: leaseEndsAt + offsetMs, startBy: startBy && startBy + offsetMs };

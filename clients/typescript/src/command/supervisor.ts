@@ -78,7 +78,7 @@ export class Supervisor {
   }
 
   async #serve(children: Subprocess[], hello: Hello, startMaxMs: number): Promise<void> {
-    const { processes, maxJobs = Infinity, maxMemoryBytes = Infinity } = this.#args;
+    const { processes, leaseAhead, maxJobs = Infinity, maxMemoryBytes = Infinity } = this.#args;
     const { tasks, concurrency, graceMs } = hello;
     const nodes = await connect(hello);
     const forwarder = new Forwarder(hello, () => pool.responsive(performance.now()));
@@ -103,7 +103,7 @@ export class Supervisor {
 
     const jobs = new Jobs(tasks);
     const spawn = (): Subprocess => this.#spawn(hello, "replacement");
-    const limits = { processes, concurrency, graceMs, maxJobs, maxMemoryBytes, startMaxMs };
+    const limits = { processes, concurrency, leaseAhead, graceMs, maxJobs, maxMemoryBytes, startMaxMs };
     const pool: Pool = new Pool(jobs, {
       ...limits,
       log,

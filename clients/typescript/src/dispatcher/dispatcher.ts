@@ -18,6 +18,8 @@ export interface Dispatcher {
   readonly mayPrefetch?: boolean;
   /** The number of new jobs that could start now, or be prefetched. */
   free(now: number): number;
+  /** The most jobs that a response may bring if it leases ahead. With 0, none does. */
+  batchMax(now: number): number;
   /** Takes the `limit` of a response with jobs, before they are placed. */
   handleLimit?(limit: string | undefined, task: TaskInfo): void;
   /** Starts a job that has just arrived. It may instead release the job, or leave it queued. */
@@ -34,6 +36,8 @@ export interface LocalOptions {
   concurrency: number;
   /** How many further jobs may wait for a slot, unless their group has a limit. */
   prefetch?: number;
+  /** Whether it can lease ahead now. */
+  leasesAhead?: () => boolean;
   /** How long stuck jobs may hold every slot before `fail` is called. */
   stuckMaxMs: number;
   log: Log;
@@ -80,6 +84,10 @@ export class LocalDispatcher implements Dispatcher {
     // While jobs wait, no slot is idle, so a request can wait until it is worth its cost.
     const free = concurrency + prefetch - taken - queued.size;
     return queued.size > 0 && free < Math.min(prefetch / 2, BATCH_MAX) ? 0 : free;
+  }
+
+  batchMax(): number {
+    return this.#options.leasesAhead?.() ? Infinity : 0;
   }
 
   handleLimit(limit: string | undefined, { name, group }: TaskInfo): void {

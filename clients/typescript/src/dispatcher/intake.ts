@@ -39,9 +39,12 @@ export class Intake {
   receive(max: number, waitMs: number): Receive | undefined {
     const { waitingMax } = this.#dispatcher;
     const behindBroker = this.#tasksBehindBroker();
+    const now = performance.now();
+    const batchMax = this.#jobs.isAskingAhead || this.#jobs.ahead.size > 0 ? 0 : this.#dispatcher.batchMax(now);
     const topics = [];
     const running: [string, number][] = [];
-    for (const { name, unfinished, waiting, pauses } of this.#jobs.tasks.values()) {
+    const ahead: [string, number][] = [];
+    for (const { name, unfinished, waiting, pauses, pace } of this.#jobs.tasks.values()) {
       if (pauses > 0 || this.#undeclared.has(name) || behindBroker.has(name)) continue;
       if (waiting >= waitingMax) {
         this.#warnOfWaiting(name, waiting);
@@ -49,8 +52,13 @@ export class Intake {
       }
       topics.push(name);
       if (unfinished > 0) running.push([name, unfinished]);
+      const batchSize = Math.min(pace.batchSize(now), batchMax);
+      if (batchSize > max) ahead.push([name, batchSize - max]);
     }
-    return topics.length > 0 ? { topics, max, wait_ms: waitMs, running: Object.fromEntries(running) } : undefined;
+    if (topics.length === 0) return undefined;
+
+    const receive = { topics, max, wait_ms: waitMs, running: Object.fromEntries(running) };
+    return ahead.length > 0 ? { ...receive, ahead: Object.fromEntries(ahead) } : receive;
   }
 
   /** As `receive`, for a request that settles, and so cannot wait. */

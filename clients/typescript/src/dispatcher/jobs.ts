@@ -1,13 +1,14 @@
 /** The jobs that a dispatcher holds, from their lease until the broker has their settlement. There is no I/O here. */
 
-import type { SharedLeases } from "../standby/pages.js";
-import { isFatal, RELEASE, subjectOf } from "./protocol.js";
-import type { Interruption, JobFields, Settlement, TaskInfo, Write } from "./protocol.js";
+import { Stage, type SharedLeases } from "../standby/pages.js";
+import { Pace } from "./ahead.js";
+import { ACK, covers, HOLD_MS, isFatal, pauseOf, RELEASE, subjectOf } from "./protocol.js";
+import type { Interruption, JobFields, Pause, Settlement, TaskInfo, Write } from "./protocol.js";
 import type { Slots } from "./slots.js";
 
 /**
  * - `queued`: no runner has it yet.
- * - `sent`: a runner has it, and has not started it.
+ * - `sent`: a runner has it, and has not started it. If it was leased ahead, it may still wait for a slot there.
  * - `waiting`: it waits for a result or the broker, and `resuming` when that is over and waits for a slot.
  * - `finished`: its code has stopped, and it has its settlement.
  */
@@ -23,12 +24,7 @@ export interface TaskState extends TaskInfo {
   pauses: number;
   /** Whether its last settlement or renewal failed temporarily, as when its shard is down. */
   isUnavailable: boolean;
-}
-
-/** The jobs that a postponement keeps from starting: those of a task, or only those with a key. */
-export interface Pause {
-  task: TaskState;
-  key: string | undefined;
+  pace: Pace;
 }
 
 /** One attempt of a job. Its times are by `performance.now`. */
@@ -40,6 +36,8 @@ export class Job {
   state: JobState = "queued";
   /** Those of the runner that has it. */
   slots: Slots | undefined;
+  /** Its deadline by `monotonicMs`, if it was leased beyond the slots of its receive. */
+  heldUntil: number | undefined;
   /** Is moved forward by the time for which the job has waited for the broker. */
   startedAt = Infinity;
   /** The slow requests for which it waits, by their keys, each with the finished work that depends on it. */
@@ -66,6 +64,8 @@ export class Job {
   isDead: boolean | undefined;
   /** Called when the broker has the settlement. */
   onSettled: (() => void) | undefined;
+  /** Set if the standby thread watches the jobs of its response. */
+  shareAck: ((index: number, ack: Settlement) => void) | undefined;
   readonly #shared: SharedLeases;
   readonly #index: number;
 
@@ -113,8 +113,16 @@ export class Job {
     return subjectOf(this.fields);
   }
 
-  isCoveredBy({ task, key }: Pause): boolean {
-    return task === this.task && (key === undefined || key === this.fields.key);
+  /** Keeps the standby thread from releasing it at `heldUntil`. */
+  shareStart(): void {
+    if (this.shareAck) Atomics.store(this.#shared.stages, this.#index, Stage.started);
+  }
+
+  /** Lets the standby thread send its ack, because the job that gets its slot may block the event loop. */
+  shareEnd(settlement: Settlement): void {
+    if (!this.shareAck || !this.isStarted) return;
+    Atomics.store(this.#shared.stages, this.#index, settlement === ACK ? Stage.acked : Stage.ended);
+    if (settlement !== ACK && settlement.action === "ack") this.shareAck(this.#index, settlement);
   }
 
   stopRenewing(): void {
@@ -131,6 +139,8 @@ export class Jobs {
   readonly queued = new Set<Job>();
   readonly resuming = new Set<Job>();
   readonly finished = new Set<Job>();
+  /** The jobs that were leased ahead and are `sent`, oldest first. */
+  readonly ahead = new Set<Job>();
   /** The unfinished jobs that wait for the broker. */
   readonly unanswered = new Set<Job>();
   /** The finished jobs whose settlement waits until the broker has taken or refused their `writes`. */
@@ -139,6 +149,8 @@ export class Jobs {
   taken = 0;
   /** The number of jobs that the requests in flight have asked for. */
   asked = 0;
+  /** Whether a request in flight has asked for jobs beyond its slots. */
+  isAskingAhead = false;
   /** The slots reserved by receives that do not wait. No resuming job may take them. */
   promised = 0;
   /** The ids of the jobs that must run alone, oldest first. */
@@ -150,7 +162,7 @@ export class Jobs {
 
   constructor(tasks: readonly TaskInfo[]) {
     const initial = { unfinished: 0, waiting: 0, starts: 0, pauses: 0, isUnavailable: false };
-    const states = tasks.map((task) => ({ ...task, ...initial }));
+    const states = tasks.map((task) => ({ ...task, ...initial, pace: new Pace() }));
     this.tasks = new Map(states.map((task) => [task.name, task]));
     this.plain = states.find((task) => task.isPlain);
   }
@@ -177,17 +189,36 @@ export class Jobs {
 
   finish(job: Job, settlement: Settlement): void {
     job.settlement = settlement;
+    job.shareEnd(settlement);
     if (job.unanswered) this.#keepWrites(job, settlement);
     if (isFatal(job.fields, settlement)) job.fatalError = (settlement.reason ?? "").split(/\n +at /)[0];
     this.move(job, "finished");
     if (settlement.action === "committed") this.remove(job);
-    if (!settlement.pause && !settlement.pause_key) return;
+    const pause = pauseOf(job.fields, settlement);
+    if (!pause) return;
 
-    const pause = { task: job.task, key: settlement.pause_key && job.fields.key };
     this.#pauses.set(job, pause);
     if (pause.key === undefined) job.task.pauses++;
     for (const watch of this.#watches) watch.push(pause);
-    for (const queued of this.queued) if (queued.isCoveredBy(pause)) this.finish(queued, RELEASE);
+    for (const queued of this.queued) if (covers(pause, queued.fields)) this.finish(queued, RELEASE);
+    for (const slots of new Set([job, ...this.ahead].map(({ slots }) => slots))) {
+      slots?.send({ type: "recall", serial: job.serial, pause });
+    }
+  }
+
+  /** Divides jobs that were leased ahead among the runners that are about to start others of their response. */
+  hold(jobs: Job[], runners: Slots[], now: number): void {
+    for (const [index, job] of jobs.entries()) {
+      // A kill of the worker costs each held job an attempt, and on its last one it would die without having run.
+      const mayWait = !job.fields.last_attempt && !this.isSuspect(job);
+      if (!mayWait || !runners[index % runners.length]?.hold(job)) this.releaseAhead(job, now);
+    }
+  }
+
+  /** Releases a job that was leased ahead in vain. */
+  releaseAhead(job: Job, now: number): void {
+    job.task.pace.rest(HOLD_MS, now);
+    (job.slots ?? this).finish(job, RELEASE);
   }
 
   /** The pauses that the jobs of a request that begins now may have come before. The list grows until `unwatchPauses`. */
@@ -273,6 +304,11 @@ export class Jobs {
     if (job.hasSlot) {
       this.taken += change;
       if (job.slots) job.slots.taken += change;
+    }
+
+    if (state === "sent" && job.heldUntil !== undefined) {
+      if (change > 0) this.ahead.add(job);
+      else this.ahead.delete(job);
     }
 
     if (state !== "queued" && state !== "resuming" && state !== "finished") return;

@@ -18,9 +18,9 @@ import { Conditions } from "./conditions.js";
 import { Declarer, type Declaration } from "./declarer.js";
 import type { Dispatcher } from "./dispatcher.js";
 import { Intake } from "./intake.js";
-import type { Job, Jobs, Pause } from "./jobs.js";
+import type { Job, Jobs } from "./jobs.js";
 import type { Log } from "./log.js";
-import { CANCELLATION_MS, RELEASE, type Interruption } from "./protocol.js";
+import { CANCELLATION_MS, covers, HOLD_MS, monotonicMs, RELEASE, type Interruption, type Pause } from "./protocol.js";
 import { Renewer } from "./renewer.js";
 import { isOutageOfRoute, isTemporary, WorkRoute } from "./route.js";
 import type { Outcome, Receive, WorkResponse } from "./route.js";
@@ -136,7 +136,7 @@ export class Lanes {
 
   async run(): Promise<void> {
     const poll = this.#stopOnFailure(this.#poll(), this.#polling);
-    const loops = [this.#declare(), this.#watch(), this.#write()];
+    const loops = [this.#declare(), this.#watch(), this.#watchAhead(), this.#write()];
     loops.push(...LANES.flatMap((lane) => [this.#settle(lane), this.#renew(lane)]));
     const others = loops.map((loop) => this.#stopOnFailure(loop, this.#running));
     await this.#conditions.until(() => this.#isStopping);
@@ -238,6 +238,7 @@ export class Lanes {
     const promised = receive.wait_ms > 0 ? 0 : receive.max;
     this.#jobs.asked += receive.max;
     this.#jobs.promised += promised;
+    if (receive.ahead) this.#jobs.isAskingAhead = true;
     try {
       const response = await request;
       this.#accept(response, pauses);
@@ -246,6 +247,7 @@ export class Lanes {
       this.#jobs.unwatchPauses(pauses);
       this.#jobs.asked -= receive.max;
       this.#jobs.promised -= promised;
+      if (receive.ahead) this.#jobs.isAskingAhead = false;
       this.changed();
     }
   }
@@ -259,15 +261,18 @@ export class Lanes {
     // A pause of the event loop is no block while no lease is held.
     if (this.#jobs.held.size === 0) this.#options.standby?.recordTurn(Infinity);
 
+    const ahead = [];
     for (const job of jobs) {
       this.#jobs.add(job);
       // An operator may have shortened the declared lease.
       this.#recordLease(job.fields);
       // The response to a request from before a pause can arrive after the pause is confirmed.
-      const mayBePaused = pauses.some((pause) => job.isCoveredBy(pause));
+      const mayBePaused = pauses.some((pause) => covers(pause, job.fields));
       if (this.#isStopping || mayBePaused || now >= job.deadline) this.#jobs.finish(job, RELEASE);
-      else this.#dispatcher.place(job, now);
+      else if (job.heldUntil === undefined) this.#dispatcher.place(job, now);
+      else ahead.push(job);
     }
+    if (ahead.length > 0) this.#jobs.hold(ahead, [...new Set(jobs.flatMap(({ slots }) => slots ?? []))], now);
 
     const refusal = this.#intake.handleErrors(errors);
     if (refusal) this.stop({ error: this.#route.errorOf(refusal) });
@@ -427,11 +432,32 @@ export class Lanes {
 
       // The turn reads whatever the runners have written before this time.
       const now = performance.now();
-      await nextTurn();
+      await this.#releaseOverdue();
       this.#renewer.expire(now);
       this.#dispatcher.check(now);
       this.#reportSlowJobs(now);
       this.changed();
+    }
+  }
+
+  /** The ticks are too rare for the deadlines of the jobs that were leased ahead. */
+  async #watchAhead(): Promise<void> {
+    const { signal } = this.#running;
+    for (;;) {
+      await this.#conditions.until(() => signal.aborted || this.#jobs.ahead.size > 0);
+      const [oldest] = this.#jobs.ahead;
+      await sleep(Math.max((oldest?.heldUntil ?? 0) - monotonicMs(), 0) + HOLD_MS / 10, undefined, { signal });
+      await this.#releaseOverdue();
+      this.changed();
+    }
+  }
+
+  /** The clock comes first: a job whose `started` is not read in the next turn has not started in time. */
+  async #releaseOverdue(): Promise<void> {
+    const time = monotonicMs();
+    await nextTurn();
+    for (const job of this.#jobs.ahead) {
+      if (time > (job.heldUntil ?? Infinity)) this.#jobs.releaseAhead(job, performance.now());
     }
   }
 

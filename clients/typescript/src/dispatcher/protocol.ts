@@ -63,10 +63,27 @@ export type Write = Pick<Request, "path" | "query" | "body">;
 /** Why a job is told to stop. */
 export type Interruption = "timeout" | "canceled" | "lost" | "shutdown";
 
+/** The jobs that a postponement keeps from starting: those of a task, or only those with a key. */
+export interface Pause {
+  task: string;
+  key?: string;
+}
+
+/** Gives a runner a job, which is released if it cannot start before `startBy`. Both times are by `monotonicMs`. */
+export interface JobOrder {
+  /** With `hold`, the job waits for the slot of another of its task. */
+  type: "start" | "hold";
+  serial: number;
+  fields: JobFields;
+  leaseEndsAt: number;
+  startBy?: number;
+}
+
 /** From the dispatcher. `serial` names one attempt of a job. */
 export type Order =
-  /** The job is released if it cannot start before `startBy`. Both times are by `monotonicMs`. */
-  | { type: "start"; serial: number; fields: JobFields; leaseEndsAt: number; startBy?: number }
+  | JobOrder
+  /** This attempt, of any runner, has asked for a pause, so the held jobs that it covers must not start. */
+  | { type: "recall"; serial: number; pause: Pause }
   | { type: "interrupt"; serial: number; cause: Interruption }
   /** Answers `resuming`: the job has a slot again. */
   | { type: "resume"; serial: number }
@@ -99,20 +116,45 @@ export type Report =
   | { type: "overdue"; serial: number }
   /** Answers `conclude`, before the runner logs the attempt. */
   | { type: "concluding"; serial: number }
-  /** With `hasTimedOut`, the dispatcher decides whether the job loses the attempt, and logs that. */
-  | { type: "finished"; serial: number; settlement: Settlement; hasTimedOut?: true; wantsSettled?: true };
+  | FinishedReport;
+
+interface FinishedReport {
+  type: "finished";
+  serial: number;
+  settlement: Settlement;
+  /** How long the job has run. The dispatcher cannot tell, because it gets the reports of short jobs together. */
+  durationMs?: number;
+  /** The dispatcher then decides whether the job loses the attempt, and logs that. */
+  hasTimedOut?: true;
+  wantsSettled?: true;
+}
 
 export const ACK: Settlement = { action: "ack" };
 export const RELEASE: Settlement = { action: "release" };
 
 /** How long a job waits for a blocked event loop before it is left to another process or worker. */
 export const START_WAIT_MS = 1000;
+/** A job that was leased ahead of a slot is released if it has not started in this time. */
+export const HOLD_MS = 10;
 /** How long a job gets to end after it was told to stop. */
 export const CANCELLATION_MS = 1000;
 
 /** In Bun and Deno, each process has its own origin, so the command converts the times of an order. */
 export function monotonicMs(): number {
   return Number(process.hrtime.bigint()) / 1e6;
+}
+
+export function pauseOf({ topic, key }: JobFields, { pause, pause_key }: Settlement): Pause | undefined {
+  return (pause ?? pause_key) && { task: topic, key: pause_key && key };
+}
+
+export function covers({ task, key }: Pause, fields: JobFields): boolean {
+  return task === fields.topic && (key === undefined || key === fields.key);
+}
+
+/** Releases a job that was leased ahead. The broker backs off from the second release in a row, but never after a postponement. */
+export function releaseWithoutBackoff({ cause }: LeaseFields): Settlement {
+  return cause === "released" ? { action: "postpone", delay_ms: 1 } : RELEASE;
 }
 
 /** Whether the job dies if the broker stores the settlement. A dead letter cannot die again. */

@@ -8,7 +8,7 @@ import type { Standby } from "../standby/index.js";
 import { Pages } from "../standby/pages.js";
 import { poll, type Received } from "../standby/protocol.js";
 import { Job, type Jobs } from "./jobs.js";
-import { RELEASE, START_WAIT_MS, type JobFields } from "./protocol.js";
+import { HOLD_MS, monotonicMs, RELEASE, releaseWithoutBackoff, START_WAIT_MS, type JobFields } from "./protocol.js";
 
 /** The outcome for one item or topic of a request. */
 export interface Outcome extends Body {
@@ -33,6 +33,8 @@ export interface Receive {
   max: number;
   wait_ms: number;
   running: Record<string, number>;
+  /** For each task, how many jobs may come beyond `max`. */
+  ahead?: Record<string, number>;
 }
 
 export class WorkRoute {
@@ -61,10 +63,10 @@ export class WorkRoute {
 
   /** Like `renew`, it repeats nothing in an outage, because that would keep the jobs of other tasks waiting. */
   async settle(jobs: Job[], receive: Receive | undefined, signal: AbortSignal): Promise<WorkResponse> {
-    const settle = jobs.map(({ fields, settlement }) => ({
+    const settle = jobs.map(({ fields, settlement, heldUntil }) => ({
       topic: fields.topic,
       receipt_handle: fields.receipt_handle,
-      ...settlement,
+      ...(heldUntil !== undefined && settlement?.action === "release" ? releaseWithoutBackoff(fields) : settlement),
     }));
 
     try {
@@ -121,7 +123,13 @@ export class WorkRoute {
     };
 
     try {
-      const { body, shared, first } = await this.#exchange(request, receive);
+      const {
+        body,
+        shared,
+        first,
+        shareAck,
+        heldUntil = monotonicMs() + HOLD_MS,
+      } = await this.#exchange(request, receive);
       const { results, messages = [], errors = [], limit } = body as Partial<WorkBody>;
       if (results?.length !== settle.length) {
         throw new OutcomeUnknownError(`${this.#nodes.current} responded, but not as a broker does`);
@@ -133,6 +141,9 @@ export class WorkRoute {
         const task = this.#jobs.tasks.get(fields.topic);
         return task ? new Job(fields, task, shared, first + index) : [];
       });
+      const ahead = jobs.slice(receive?.max);
+      for (const job of ahead) job.heldUntil = heldUntil;
+      if (ahead.length > 0) for (const job of jobs) job.shareAck = shareAck;
       return { results, errors, jobs, limit };
     } catch (error) {
       this.isDown = isTransient(error);

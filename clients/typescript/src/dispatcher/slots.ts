@@ -1,9 +1,9 @@
 /** The jobs of one runner, as the dispatcher sees them. There is no I/O here. */
 
-import type { Job, Jobs } from "./jobs.js";
+import type { Job, Jobs, TaskState } from "./jobs.js";
 import type { Log } from "./log.js";
 import { CANCELLATION_MS, monotonicMs, RELEASE, restartAttempts, timeoutReason } from "./protocol.js";
-import type { Interruption, Order, Report, Settlement } from "./protocol.js";
+import type { Interruption, JobOrder, Order, Report, Settlement } from "./protocol.js";
 
 export class Slots {
   /** Its unfinished jobs, by their serials. */
@@ -17,6 +17,8 @@ export class Slots {
   readonly send: (order: Order) => void;
   readonly #all: Jobs;
   readonly #log: Log;
+  /** For each task, how many more jobs it has got than slots. That many of their ends free no slot. */
+  readonly #surplus = new Map<TaskState, number>();
   /** When its event loop was last known to turn. */
   #seenAt = performance.now();
 
@@ -49,9 +51,16 @@ export class Slots {
     job.slots = undefined;
   }
 
-  start({ serial, fields, deadline }: Job, startBy?: number): void {
-    const leaseEndsAt = monotonicMs() + deadline - performance.now();
-    this.send({ type: "start", serial, fields, leaseEndsAt, startBy: startBy && Math.min(startBy, leaseEndsAt) });
+  start(job: Job, startBy?: number): void {
+    this.#sendJob("start", job, startBy);
+  }
+
+  /** Sends a job that was leased ahead, to wait for the slot of another of its task. Returns false if it takes no more. */
+  hold(job: Job): boolean {
+    this.reserve(job);
+    this.#addSurplus(job.task, 1);
+    this.#sendJob("hold", job, job.heldUntil);
+    return true;
   }
 
   /** Gives a resuming job a slot again. */
@@ -72,6 +81,7 @@ export class Slots {
 
   finish(job: Job, settlement: Settlement): void {
     this.jobs.delete(job.serial);
+    if (job.hasSlot && this.#surplus.get(job.task)) this.#addSurplus(job.task, -1);
     this.#all.finish(job, settlement);
   }
 
@@ -131,6 +141,10 @@ export class Slots {
         job.task.starts++;
         job.startedAt = now;
         this.#all.move(job, "running");
+        job.shareStart();
+        if (job.heldUntil === undefined) break;
+        // A runner ignores the interrupt of a job that it still holds.
+        if (job.interruption) this.send({ type: "interrupt", serial: job.serial, cause: job.interruption.cause });
         break;
       case "waiting":
       case "resuming":
@@ -158,6 +172,7 @@ export class Slots {
         this.#all.recordAnswer(job, report.key, now);
         break;
       case "finished":
+        if (report.durationMs !== undefined) job.task.pace.recordRun(report.durationMs, now);
         if (report.wantsSettled) job.onSettled = this.send.bind(null, { type: "settled", serial: job.serial });
         if (report.hasTimedOut) this.charge(job, timeoutReason(job.task));
         else this.finish(job, report.settlement);
@@ -181,6 +196,17 @@ export class Slots {
       stuck.push(job);
     }
     return stuck;
+  }
+
+  #sendJob(type: JobOrder["type"], { serial, fields, deadline }: Job, startBy: number | undefined): void {
+    const leaseEndsAt = monotonicMs() + deadline - performance.now();
+    this.send({ type, serial, fields, leaseEndsAt, startBy: startBy && Math.min(startBy, leaseEndsAt) });
+  }
+
+  #addSurplus(task: TaskState, change: 1 | -1): void {
+    this.#surplus.set(task, (this.#surplus.get(task) ?? 0) + change);
+    this.taken -= change;
+    this.#all.taken -= change;
   }
 
   #recordBlock(now: number): void {

@@ -5,7 +5,7 @@ import { AsyncLocalStorage } from "node:async_hooks";
 import { parseExactly } from "../checks.js";
 import type { Log } from "../dispatcher/log.js";
 import { restartAttempts, subjectOf, timeoutProblem } from "../dispatcher/protocol.js";
-import type { Interruption, JobFields, Order, Report, Settlement, TaskInfo } from "../dispatcher/protocol.js";
+import type { Interruption, JobFields, JobOrder, Report, Settlement, TaskInfo } from "../dispatcher/protocol.js";
 import { HandlerTimeoutError, LeaseLostError } from "../errors.js";
 import { Delivery } from "../message.js";
 import { shared } from "../copies.js";
@@ -56,6 +56,10 @@ export class Attempt extends Stoppable {
   readonly message: Delivery;
   readonly job: RunningJob;
   readonly startBy: number | undefined;
+  /** Whether it has waited in its runner for the slot of another job. */
+  readonly isAhead: boolean;
+  /** Whether it has ever given up its slot. */
+  hasWaited = false;
   /** Its lease cannot have ended before this time of `monotonicMs`. The dispatcher's renewals do not move it. */
   leaseEndsAt: number;
   /** Those of the nodes to which its follow-ups go. */
@@ -83,7 +87,7 @@ export class Attempt extends Stoppable {
   #resumed: Promise<void> | undefined;
 
   constructor(
-    { serial, fields, leaseEndsAt, startBy }: Order & { type: "start" },
+    { type, serial, fields, leaseEndsAt, startBy }: JobOrder,
     task: Work,
     urls: readonly string[],
     services: Services,
@@ -95,6 +99,7 @@ export class Attempt extends Stoppable {
     this.message = new Delivery(fields, this);
     this.job = new JobContext(this);
     this.startBy = startBy;
+    this.isAhead = type === "hold";
     this.leaseEndsAt = leaseEndsAt;
     this.urls = urls;
     this.#services = services;
@@ -174,6 +179,7 @@ export class Attempt extends Stoppable {
   }
 
   report(report: Report): void {
+    this.hasWaited ||= report.type === "waiting";
     this.#services.report(report);
   }
 
@@ -236,7 +242,7 @@ export class Attempt extends Stoppable {
   }
 
   #reportState(type: "waiting" | "resuming"): void {
-    if (!this.#hasReturned) this.#services.report({ type, serial: this.serial });
+    if (!this.#hasReturned) this.report({ type, serial: this.serial });
   }
 }
 

@@ -5,7 +5,7 @@ import { setMaxListeners } from "node:events";
 import { setTimeout as sleep } from "node:timers/promises";
 
 import { ACK, isFatal, monotonicMs, RELEASE, timeoutReason } from "../dispatcher/protocol.js";
-import type { Interruption, JobFields, Order, Settlement } from "../dispatcher/protocol.js";
+import type { Interruption, JobFields, JobOrder, Order, Settlement } from "../dispatcher/protocol.js";
 import { HandlerTimeoutError } from "../errors.js";
 import { inheritFrom, Publish } from "../message.js";
 import type { Nodes } from "../nodes.js";
@@ -13,6 +13,7 @@ import { Attempt, currentAttempt, type Services, type Work } from "./attempt.js"
 import { ackOf, checkOneOutput, commit, outputOf } from "./commit.js";
 import { summarize } from "./failure.js";
 import { findMistake, isOutage, OUTAGE_PAUSE_MS } from "./handler.js";
+import { HeldJobs } from "./held.js";
 import { surround, type Middleware } from "./middleware.js";
 import { isPlannedRetry, refusalOfPause, settleError } from "./settlement.js";
 import { Starter } from "./starter.js";
@@ -36,6 +37,7 @@ export class Runner {
   readonly #running = new AbortController();
   /** The unfinished attempts, by their serials. */
   readonly #attempts = new Map<number, Attempt>();
+  readonly #held = new HeldJobs();
   /** Ends the span of each settlement that the broker does not have yet. */
   readonly #spans = new Map<number, () => void>();
   /** Logs each fatal attempt whose settlement the broker does not have yet, in the context of its job. */
@@ -60,14 +62,11 @@ export class Runner {
 
   /** Runs none of the application's code before it returns, except its logger. */
   handle(order: Order): void {
+    this.#held.handle(order);
     switch (order.type) {
-      case "start": {
-        const task = this.#tasks.get(order.fields.topic) as Work;
-        const attempt = new Attempt(order, task, this.#nodes.urls, this.#options);
-        this.#attempts.set(order.serial, attempt);
-        this.#starter.add(attempt);
+      case "start":
+        this.#add(order);
         break;
-      }
       case "interrupt":
         queueMicrotask(() => {
           this.#interrupt(this.#attempts.get(order.serial), order.cause);
@@ -98,6 +97,13 @@ export class Runner {
     for (const end of this.#spans.values()) end();
   }
 
+  #add(order: JobOrder): void {
+    const task = this.#tasks.get(order.fields.topic) as Work;
+    const attempt = new Attempt(order, task, this.#nodes.urls, this.#options);
+    this.#attempts.set(order.serial, attempt);
+    this.#starter.add(attempt);
+  }
+
   /** An exception in a listener of the signal ends the process, and the context then names the job. */
   #interrupt(attempt: Attempt | undefined, cause: Interruption): void {
     if (attempt) currentAttempt.run(attempt, attempt.interrupt.bind(attempt), cause);
@@ -105,6 +111,12 @@ export class Runner {
 
   async #run(attempt: Attempt): Promise<void> {
     const { serial, startBy, message } = attempt;
+    // Other jobs may have run since it got its slot.
+    if (attempt.isAhead && !this.#held.allows(attempt)) {
+      this.#attempts.delete(serial);
+      return;
+    }
+
     this.#options.report({ type: "started", serial });
     // The dispatcher reads the clock before the reports, so it never releases a job that passes this check.
     if (attempt.stopReason || (startBy !== undefined && monotonicMs() > startBy)) {
@@ -114,6 +126,7 @@ export class Runner {
 
     const process = (): Promise<Settlement> => inheritFrom(message, () => this.#process(attempt));
 
+    const startedAt = performance.now();
     let settlement;
     try {
       settlement = await surround(this.#outermost, attempt.job, process);
@@ -121,7 +134,12 @@ export class Runner {
       settlement = await this.#settleFailure(attempt, refusalOfPause(attempt, error) ?? error);
       if (attempt.programs) await attempt.programs.end();
     }
-    this.#finish(attempt, settlement as Settlement);
+    this.#finish(attempt, settlement as Settlement, performance.now() - startedAt);
+
+    // A job that has waited may have no slot to pass on.
+    const successor =
+      attempt.hasWaited || this.#running.signal.aborted ? undefined : this.#held.take(attempt.task.name);
+    if (successor) this.#add(successor);
   }
 
   async #process(attempt: Attempt): Promise<Settlement> {
@@ -185,19 +203,20 @@ export class Runner {
     return RELEASE;
   }
 
-  #finish({ serial, fields, message, stopReason }: Attempt, settlement: Settlement): void {
+  #finish({ serial, fields, message, stopReason }: Attempt, settlement: Settlement, durationMs?: number): void {
     this.#attempts.delete(serial);
+    this.#held.recordEnd(serial, fields, settlement);
     this.#options.onFinished?.(fields, settlement);
     const hasTimedOut = stopReason && settlement.action === "nack" ? true : undefined;
     const { tracing, current } = this.#nodes;
     if (!tracing || settlement.action === "committed") {
-      this.#options.report({ type: "finished", serial, settlement, hasTimedOut });
+      this.#options.report({ type: "finished", serial, settlement, durationMs, hasTimedOut });
       return;
     }
 
     // The dispatcher sends the request, but only this process has the application's tracer.
     const settled = new Promise<void>((resolve) => this.#spans.set(serial, resolve));
-    this.#options.report({ type: "finished", serial, settlement, hasTimedOut, wantsSettled: true });
+    this.#options.report({ type: "finished", serial, settlement, durationMs, hasTimedOut, wantsSettled: true });
     const span = { action: settlement.action, group: fields.group, messages: [message] };
     void tracing.request({ method: "POST", path: "/work", span }, current, () => settled);
   }

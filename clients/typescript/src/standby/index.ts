@@ -4,10 +4,10 @@
  * After such a block it also polls, because the leases in a response that nobody reads would expire too.
  *
  * The long polls of a task worker always go through the thread, so that it can release a job that arrives during a block.
+ * So does each request that leases ahead. If one of its jobs blocks, the thread acks those before it, and releases the rest.
  * The thread also repeats that worker's declaration during a block, or the broker would take it for dead.
  */
 
-import { once } from "node:events";
 import { MessageChannel, Worker as Thread } from "node:worker_threads";
 
 import { warn } from "../checks.js";
@@ -15,7 +15,16 @@ import type { Nodes } from "../nodes.js";
 import type { Request } from "../request.js";
 import { Pages } from "./pages.js";
 import { claim, clockOrigin, poll } from "./protocol.js";
-import type { Delegation, Heartbeat, Received, Registration, StandbyTopic } from "./protocol.js";
+import type {
+  Delegation,
+  Heartbeat,
+  ReceiveBody,
+  Received,
+  Registration,
+  Reply,
+  SharedAck,
+  StandbyTopic,
+} from "./protocol.js";
 import { THREAD_SOURCE } from "./source.js";
 
 export class Standby {
@@ -27,6 +36,9 @@ export class Standby {
   /** Whether the thread has reached the broker, which it cannot if that takes the application's own `fetch`. */
   #hasThreadConnected = false;
   readonly #channel = new MessageChannel();
+  /** Each ends the wait for a delegation, by its id. */
+  readonly #replies = new Map<number, (received: Received | undefined) => void>();
+  #lastId = 0;
   readonly #pages: Pages;
   readonly #progressAt = new Float64Array(new SharedArrayBuffer(8));
 
@@ -47,8 +59,16 @@ export class Standby {
 
     if (thread === undefined) startThread();
     thread?.postMessage(registration, [port]);
-    // If the thread dies, its poll must end.
-    this.#channel.port1.on("close", () => this.#channel.port1.emit("message", undefined));
+    this.#channel.port1.on("message", ({ id, received }: Reply) => this.#replies.get(id)?.(received));
+    // If the thread dies, its requests must end.
+    this.#channel.port1.on("close", () => {
+      for (const reply of this.#replies.values()) reply(undefined);
+    });
+  }
+
+  /** Whether the thread can send requests, as far as that is known. */
+  get canDelegate(): boolean {
+    return Boolean(thread) && (this.#hasThreadConnected || performance.now() > this.#threadFailedAt + DELEGATION_MS);
   }
 
   /** Whether the thread sends the requests that receive messages. Those must then be polls. */
@@ -62,9 +82,8 @@ export class Standby {
    * With `claimMs`, the messages are released if the event loop is blocked for that long when they arrive.
    */
   async receive(request: Request, claimMs?: number): Promise<Received> {
-    const canDelegate =
-      Boolean(thread) && (this.#hasThreadConnected || performance.now() > this.#threadFailedAt + DELEGATION_MS);
-    if (this.isPolling || (claimMs !== undefined && canDelegate)) {
+    const { receive } = request.body as ReceiveBody;
+    if (this.isPolling || ((claimMs !== undefined || receive.ahead) && this.canDelegate)) {
       const received = await this.#delegate(request, claimMs);
       this.#hasThreadConnected ||= received !== undefined;
       if (received) return received;
@@ -75,6 +94,8 @@ export class Standby {
       this.#threadFailedAt = performance.now();
     }
 
+    // During a block, nothing would release the jobs that this thread has leased ahead.
+    delete receive.ahead;
     return poll(this.#nodes, request, this.#pages, () => performance.now());
   }
 
@@ -104,18 +125,24 @@ export class Standby {
   async #delegate({ signal, ...request }: Request, claimMs: number | undefined): Promise<Received | undefined> {
     signal?.throwIfAborted();
     const port = this.#channel.port1;
-    const delegation: Delegation = { request, claimMs, claimed: new Int32Array(new SharedArrayBuffer(4)) };
+    const id = ++this.#lastId;
+    const delegation: Delegation = { id, request, claimMs, claimed: new Int32Array(new SharedArrayBuffer(4)) };
     port.postMessage(delegation);
 
     // The thread's reply is awaited even after an abort, because it may already have messages.
     const hangUp = (): void => {
-      port.postMessage("hang up");
+      port.postMessage({ hangUp: id });
     };
     signal?.addEventListener("abort", hangUp);
-    const [received] = (await once(port, "message")) as [Received | undefined];
+    const received = await new Promise<Received | undefined>((resolve) => this.#replies.set(id, resolve));
+    this.#replies.delete(id);
     signal?.removeEventListener("abort", hangUp);
 
-    return !received || claim(delegation) ? received : { ...received, body: { ...received.body, messages: [] } };
+    if (!received) return undefined;
+    received.shareAck = (index, ack) => {
+      port.postMessage({ id, index, ack } satisfies SharedAck);
+    };
+    return claim(delegation) ? received : { ...received, body: { ...received.body, messages: [] } };
   }
 }
 

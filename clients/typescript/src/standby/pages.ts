@@ -12,7 +12,12 @@ export interface SharedLeases {
   deadlines: Float64Array;
   /** 1 for a lease that needs no more renewals. */
   ended: Uint8Array;
+  /** A `Stage`, for the jobs of a response that has leased ahead. */
+  stages: Uint8Array;
 }
+
+/** An ack with a result does not fit here, so it is only `ended`, and travels in a message. */
+export const Stage = { unstarted: 0, started: 1, ended: 2, acked: 3 } as const;
 
 /** Where the leases of one response are. */
 export interface Slots {
@@ -65,6 +70,7 @@ function newPage(): SharedLeases {
     lengthsMs: new Float64Array(new SharedArrayBuffer(SLOTS * 8)),
     deadlines: new Float64Array(new SharedArrayBuffer(SLOTS * 8)),
     ended: new Uint8Array(new SharedArrayBuffer(SLOTS)),
+    stages: new Uint8Array(new SharedArrayBuffer(SLOTS)),
   };
 }
 

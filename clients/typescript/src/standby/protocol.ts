@@ -2,6 +2,7 @@
 
 import type { MessagePort } from "node:worker_threads";
 
+import type { Settlement } from "../dispatcher/protocol.js";
 import type { LeaseFields } from "../message.js";
 import type { Nodes } from "../nodes.js";
 import { LEASE_MIN_MS, send, type Request } from "../request.js";
@@ -28,10 +29,35 @@ export interface StandbyTopic {
 
 export interface Received extends Slots {
   body: { messages?: LeaseFields[] };
+  /** When the thread releases the jobs that were leased ahead and have not started, by `monotonicMs`. */
+  heldUntil?: number;
+  /** Set by the worker, if the thread has sent the request. */
+  shareAck?: (index: number, ack: Settlement) => void;
 }
 
-/** A poll for the thread to send. The message "hang up" ends it. */
+/** The body of a request that receives, as far as the two threads look into it. */
+export interface ReceiveBody {
+  receive: { max: number; ahead?: object };
+}
+
+/** An ack for the thread to send, if a later job of the same response blocks the event loop. */
+export interface SharedAck {
+  /** That of the delegation. */
+  id: number;
+  /** That of the job's slot in its page. */
+  index: number;
+  ack: Settlement;
+}
+
+/** Answers a `Delegation`. It has no response if the request has failed. */
+export interface Reply {
+  id: number;
+  received: Received | undefined;
+}
+
+/** A request that receives, for the thread to send. The message `{ hangUp: id }` ends it. */
 export interface Delegation {
+  id: number;
   request: Request;
   /** How long the event loop has to claim the messages. Without it, the thread renews their leases. */
   claimMs: number | undefined;

@@ -3,12 +3,23 @@
 import { setTimeout as sleep } from "node:timers/promises";
 import { parentPort } from "node:worker_threads";
 
+import { ACK, HOLD_MS, monotonicMs, RELEASE, releaseWithoutBackoff, type Settlement } from "../dispatcher/protocol.js";
 import { MortarMQError } from "../errors.js";
+import type { LeaseFields } from "../message.js";
 import { Nodes } from "../nodes.js";
-import { BATCH_MAX, path, send } from "../request.js";
-import { handleAt, Pages, type SharedLeases } from "./pages.js";
+import { BATCH_MAX, path, send, type Request } from "../request.js";
+import { handleAt, Pages, Stage, type SharedLeases } from "./pages.js";
 import { claim, clockOrigin, poll } from "./protocol.js";
-import type { Delegation, Heartbeat, Received, Registration, StandbyTopic } from "./protocol.js";
+import type {
+  Delegation,
+  Heartbeat,
+  ReceiveBody,
+  Received,
+  Registration,
+  Reply,
+  SharedAck,
+  StandbyTopic,
+} from "./protocol.js";
 
 interface Slot {
   topic: StandbyTopic;
@@ -23,7 +34,10 @@ class Renewer {
   readonly #clockOffset: number;
   readonly #pages: Pages;
   #held: SharedLeases[] = [];
-  #polling: AbortController | undefined;
+  /** Each ends a delegation, by its id. */
+  readonly #polls = new Map<number, AbortController>();
+  /** For each response that is watched, by the id of its delegation: the acks with results, by their slots. */
+  readonly #acks = new Map<number, Map<number, Settlement>>();
   #isRenewing = false;
   #heartbeats: NodeJS.Timeout | undefined;
 
@@ -35,14 +49,15 @@ class Renewer {
       this.#hold(page);
     });
 
-    worker.port.on("message", (message: SharedLeases | Delegation | Heartbeat | "hang up") => {
-      if (message === "hang up") this.#polling?.abort();
+    worker.port.on("message", (message: SharedLeases | Delegation | Heartbeat | SharedAck | { hangUp: number }) => {
+      if ("hangUp" in message) this.#polls.get(message.hangUp)?.abort();
+      else if ("ack" in message) this.#acks.get(message.id)?.set(message.index, message.ack);
       else if ("handles" in message) this.#hold(message);
       else if ("heartbeat" in message) this.#setHeartbeat(message);
       else void this.#poll(message);
     });
     worker.port.on("close", () => {
-      this.#polling?.abort();
+      for (const polling of this.#polls.values()) polling.abort();
       clearInterval(this.#heartbeats);
       renewers.delete(this);
     });
@@ -85,35 +100,68 @@ class Renewer {
   }
 
   async #poll(delegation: Delegation): Promise<void> {
-    this.#polling = new AbortController();
+    const { id, request, claimMs } = delegation;
+    const polling = new AbortController();
+    this.#polls.set(id, polling);
     const limited = {
-      ...delegation.request,
+      ...request,
       timeoutMs: Math.min(this.#nodes.timeoutMs, POLL_TIMEOUT_MS),
       // A task worker logs an outage at once, and so must meet it in a request of its own.
-      isSingleAttempt: delegation.claimMs !== undefined,
-      signal: this.#polling.signal,
+      isSingleAttempt: request.isSingleAttempt ?? claimMs !== undefined,
+      signal: polling.signal,
     };
     const received = await poll(this.#nodes, limited, this.#pages, () => this.#now()).catch(() => undefined);
-    this.#worker.port.postMessage(received);
+    this.#polls.delete(id);
+    const heldUntil = monotonicMs() + HOLD_MS;
+    this.#worker.port.postMessage({ id, received: received && { ...received, heldUntil } } satisfies Reply);
 
-    if (delegation.claimMs === undefined || !received?.body.messages?.length) return;
-    await sleep(delegation.claimMs);
-    if (claim(delegation)) await this.#release(received);
+    if (!received?.body.messages?.length) return;
+    const { max } = (request.body as ReceiveBody).receive;
+    if (received.body.messages.length > max) void this.#watchAhead(delegation, received, heldUntil);
+
+    if (claimMs === undefined) return;
+    await sleep(claimMs);
+    if (claim(delegation)) await this.#settle(request, received, (position) => (position < max ? RELEASE : undefined));
   }
 
-  /** The messages of one response are all of one topic. */
-  async #release({ body: { messages = [] }, shared, first }: Received): Promise<void> {
-    shared.ended.fill(1, first, first + messages.length);
-    const { name, group } = this.#topicAt(shared, first);
+  /** Keeps a job that blocks the event loop from delaying the others of its response. */
+  async #watchAhead({ id, request }: Delegation, received: Received, heldUntil: number): Promise<void> {
+    const { body, shared, first } = received;
+    const { max } = (request.body as ReceiveBody).receive;
+    const acks = new Map<number, Settlement>();
+    this.#acks.set(id, acks);
+    // The clock comes first: a job that is not marked after this has not started in time.
+    while (monotonicMs() <= heldUntil) await sleep(heldUntil - monotonicMs() + 1);
+    this.#acks.delete(id);
+
+    const stages = (body.messages ?? []).map((_, position) => Atomics.load(shared.stages, first + position));
+    if (stages.every((stage) => stage >= Stage.ended)) return;
+    await this.#settle(request, received, (position, message) => {
+      if (stages[position] === Stage.unstarted && position >= max) return releaseWithoutBackoff(message);
+      return stages[position] === Stage.acked ? ACK : acks.get(first + position);
+    });
+  }
+
+  /** Settles some jobs of the response to a request. If the worker does so too, the broker ignores the later one. */
+  async #settle(
+    { path, headers }: Request,
+    { body: { messages = [] }, shared, first }: Received,
+    settlementOf: (position: number, message: LeaseFields) => Settlement | undefined,
+  ): Promise<void> {
+    const settle = [];
+    for (const [position, message] of messages.entries()) {
+      const settlement = settlementOf(position, message);
+      if (!settlement || shared.ended[first + position]) continue;
+      // The lease of a finished job is still renewed, in case this request fails.
+      if (settlement.action !== "ack") shared.ended[first + position] = 1;
+      settle.push({ topic: message.topic, receipt_handle: message.receipt_handle, ...settlement });
+    }
+    if (settle.length === 0) return;
+
     try {
-      await send(this.#nodes, {
-        method: "POST",
-        path: path(name, "ack"),
-        query: { group, settle: "release" },
-        body: { receipt_handles: messages.map((message) => message.receipt_handle) },
-      });
+      await send(this.#nodes, { method: "POST", path, headers, body: { settle } });
     } catch (error) {
-      // The messages return when their leases end.
+      // The worker settles them when its event loop turns again, or they return when their leases end.
       if (!(error instanceof MortarMQError)) throw error;
     }
   }

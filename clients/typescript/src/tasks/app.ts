@@ -264,7 +264,7 @@ export class App<Provided = object> {
    * @throws {RefusedError} The broker is unreachable at the start or too old, or it rejects the credentials or a setting.
    */
   async run(options: RunOptions = {}): Promise<void> {
-    checkNames(options, ["concurrency", "tasks", "graceMs", "signal", "logger"]);
+    checkNames(options, ["concurrency", "tasks", "graceMs", "leaseAhead", "signal", "logger"]);
     const { signal, logger = this.#logger } = options;
     const worker = new TaskWorker(this.client, this.#registry, { ...options, logger });
     if (signal?.aborted) return;

@@ -28,7 +28,8 @@ export class Broker {
     const lease = this.leases.values().find(({ id }) => id === subject);
     if (verb === "enqueue") {
       const fields = Object.fromEntries(flags.map((flag) => [flag, true]));
-      this.#ready.push({ id: subject, topic: options.task ?? "plain", key: options.key, attempt: 1, ...fields });
+      const { task = "plain", key, cause } = options;
+      this.#ready.push({ id: subject, topic: task, key, cause, attempt: 1, ...fields });
     } else if (verb === "cancel") lease.canceled = true;
     else if (verb === "revoke") this.leases.delete(lease.receipt_handle);
     else if (verb === "limit") this.#limit = subject === "none" ? undefined : subject;
@@ -87,7 +88,8 @@ export class Broker {
   #receive(receive) {
     const running = ({ topic }) => receive.running[topic] ?? 0;
     const jobs = receive ? this.#available(receive).sort((one, other) => running(one) - running(other)) : [];
-    const chosen = jobs.filter(({ topic }) => topic === jobs[0].topic).slice(0, receive?.max);
+    const ahead = (!this.#limit && receive?.ahead?.[jobs[0]?.topic]) || 0;
+    const chosen = jobs.filter(({ topic }) => topic === jobs[0].topic).slice(0, receive?.max + ahead);
     this.#ready = this.#ready.filter((job) => !chosen.includes(job));
 
     return chosen.map((job) => {

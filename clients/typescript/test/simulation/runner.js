@@ -1,5 +1,7 @@
 // A runner that runs no code. It starts the jobs that it is sent, and reports of them what a case says.
 
+import { HeldJobs } from "../../dist/runner/held.js";
+
 const HEARTBEAT_MS = 250;
 const REPORTS = { wait: "waiting", wake: "resuming", advance: "advanced", damage: "killed", abort: "exiting" };
 
@@ -15,6 +17,7 @@ export class Runner {
   #record;
   #report;
   #ids = new Map();
+  #held = new HeldJobs();
   #beatAt = -Infinity;
 
   constructor(clock, broker, name, record, report) {
@@ -51,7 +54,10 @@ export class Runner {
       this.jobs.delete(id);
       const hasTimedOut = words[0] === "stopped" && job.cause === "timeout";
       const settlement = settlementOf(hasTimedOut ? ["nack"] : words, options);
-      this.#report({ type: "finished", serial, settlement, hasTimedOut });
+      this.#held.recordEnd(serial, fields, settlement);
+      this.#report({ type: "finished", serial, settlement, hasTimedOut, durationMs: 1000 * (options.took ?? 1) });
+      const successor = !job.hasWaited && this.#held.take(fields.topic);
+      if (successor) this.#start(successor);
     } else if (verb === "enter" || verb === "leave") {
       this.#report({ type: "stepping", serial, isInStep: verb === "enter" });
     } else if (verb === "return") {
@@ -67,6 +73,7 @@ export class Runner {
     } else {
       if (!REPORTS[verb]) throw new Error(`unknown event ${verb}`);
       job.isWaiting ||= verb === "wait";
+      job.hasWaited ||= job.isWaiting;
       this.#report({ type: REPORTS[verb], serial });
     }
   }
@@ -75,6 +82,7 @@ export class Runner {
     const { type, serial } = order;
     const id = this.#ids.get(serial);
     const job = this.jobs.get(id);
+    this.#held.handle(order);
     if (type === "start") {
       this.#start(order);
     } else if (type === "interrupt" && job) {

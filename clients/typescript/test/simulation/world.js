@@ -104,7 +104,8 @@ export class World {
     syncBuiltinESMExports();
 
     const limits = { maxJobs: Number(settings["max-jobs"]) || undefined, maxMemoryBytes: MEMORY_MAX };
-    const supervisor = new Supervisor({ processes: Number(settings.processes), ...limits }, this.#stopping.signal);
+    const flags = { processes: Number(settings.processes), leaseAhead: settings.ahead === "1", ...limits };
+    const supervisor = new Supervisor(flags, this.#stopping.signal);
     return supervisor.run().catch((error) => (error instanceof WorkerError ? 1 : error.stack));
   }
 
@@ -135,7 +136,8 @@ export class World {
     const send = (order) => runner.inbox.push(order);
     const fail = (error) => lanes.stop({ error });
     const prefetch = Number(settings.prefetch ?? 0);
-    const dispatcher = new LocalDispatcher(jobs, { concurrency, prefetch, stuckMaxMs: graceMs, log, send, fail });
+    const limits = { concurrency, prefetch, leasesAhead: () => settings.ahead === "1", stuckMaxMs: graceMs };
+    const dispatcher = new LocalDispatcher(jobs, { ...limits, log, send, fail });
     const nodes = new Nodes({ urls: URL, token: "" });
     const lanes = new Lanes(nodes, jobs, dispatcher, { declaration, graceMs, log, onStarted() {} });
     this.#stopping.signal.addEventListener("abort", () => lanes.stop());

@@ -28,6 +28,7 @@ class Arguments:
     dev: bool = False
     exit_when_idle: float | None = None
     """In seconds."""
+    lease_ahead: bool = True
 
 
 def parse_arguments() -> Arguments:
@@ -48,6 +49,7 @@ def parse_arguments() -> Arguments:
         "--health-port", type=_port, metavar="PORT", help="answer HTTP probes: /readyz, and any other path for liveness"
     )
     add("--exit-when-idle", type=_seconds, metavar="SECONDS", help="exit with status 0 after this long without a job")
+    add("--no-lease-ahead", dest="lease_ahead", action="store_false", help="lease even short jobs only for free slots")
 
     values = vars(parser.parse_args())
     if values["dev"] and values["exit_when_idle"]:

@@ -22,7 +22,8 @@ class Pool(Dispatcher):
     """A dispatcher with a process for each of its `runners`. The supervisor starts and kills them to match."""
 
     def __init__(self, arguments: Arguments) -> None:
-        super().__init__(arguments.concurrency * arguments.processes, arguments.grace)
+        slots = arguments.concurrency * arguments.processes
+        super().__init__(slots, arguments.grace, leases_ahead=arguments.lease_ahead)
         self._arguments = arguments
         self._orphans: list[Attempt] = []
         """The attempts whose outcome another process must announce, because their own has ended."""

@@ -9,7 +9,6 @@ import socket
 import subprocess
 import sys
 import threading
-import time
 from contextlib import ExitStack
 
 from .._dispatcher.clock import monotonic
@@ -94,7 +93,7 @@ class Supervisor:
             self._resources.callback(self._kill_all)
             self._serve_health()
             while not self._tick():
-                time.sleep(TICK)
+                self._monitor.sleep(TICK, self._pool.release_due_at)
         return _exit_status(self._pool.failure)
 
     def _on_signal(self, number: int, _: object) -> None:

@@ -3,6 +3,8 @@
 # Invariants
 
 - A job has a slot from its dispatch until its code has stopped, except while it waits for a result or the broker.
+- A job that was leased ahead is held by a runner until another job of its task passes its slot on, or for `HOLD_TIME`.
+  It is never a last attempt or a suspect.
 - A lease counts from the start of its request, and no job starts after its lease may have ended.
 - No outage expires a lease, so a job in a step has lost its lease only when the broker says so.
 - A job is settled only after the broker has taken or refused its finished work.
@@ -25,10 +27,22 @@ from typing import Any
 from .._durations import milliseconds
 from ..message import log
 from . import protocol
+from .ahead import LeaseAhead
 from .leases import Leases
 from .logs import is_fatal
-from .protocol import BATCH_MAX, LEASE_ENDS_AT, RELEASE, Event, Settlement, TaskInfo, Write, restart_attempts
-from .state import BLOCKED_AFTER, STOP_TIMEOUT, Attempt, Pause, RunnerState, StopCause
+from .protocol import (
+    BATCH_MAX,
+    HOLD_TIME,
+    LEASE_ENDS_AT,
+    RELEASE,
+    Event,
+    Pause,
+    Settlement,
+    TaskInfo,
+    Write,
+    restart_attempts,
+)
+from .state import BLOCKED_AFTER, STOP_TIMEOUT, Attempt, RunnerState, StopCause
 
 _START_TIMEOUT = 1.0
 """A job that its runner has not started in this time is released, for another process or worker."""
@@ -55,12 +69,14 @@ class Receive:
     began_at: float
     pauses: set[Pause] = field(default_factory=set)
     """The pauses that the broker had not confirmed when this request began. Its jobs may have come before them."""
+    ahead: dict[str, int] = field(default_factory=dict)
+    """For each task, how many jobs may come beyond `max`."""
 
 
 class Dispatcher(ABC):
     """Its caller holds a lock, and passes the time. A subclass decides what only a process of its own can solve."""
 
-    def __init__(self, slots: int, grace: float, prefetch: int = 0) -> None:
+    def __init__(self, slots: int, grace: float, prefetch: int = 0, *, leases_ahead: bool = False) -> None:
         """With `prefetch`, that many further jobs may wait for a slot."""
         self.leases = Leases()
         self.runners: list[RunnerState] = []
@@ -95,6 +111,9 @@ class Dispatcher(ABC):
         self._suspect_ids: dict[str, None] = {}
         self._suspects: deque[Attempt] = deque()
         """Those that wait to run alone."""
+        self._ahead = LeaseAhead() if leases_ahead else None
+        self._held: dict[Attempt, None] = {}
+        """The jobs that were leased ahead and have not started, the oldest first."""
         self._prefetch = prefetch
         self._prefetched: deque[Attempt] = deque()
         self._may_prefetch = False
@@ -117,6 +136,14 @@ class Dispatcher(ABC):
     def is_receiving(self) -> bool:
         return bool(self._receives)
 
+    @property
+    def is_holding(self) -> bool:
+        return bool(self._held)
+
+    def release_due_at(self) -> float:
+        """When `tick` must be called, so that a held job is not kept from other workers for long."""
+        return next(iter(self._held)).start_by + HOLD_TIME / 10 if self._held else math.inf
+
     def can_receive(self) -> bool:
         return self._wanted() > 0 and bool(self._topics())
 
@@ -132,6 +159,9 @@ class Dispatcher(ABC):
         self._promised += 0 if poll_wait else count
         receive = Receive(topics, count, dict(self._running), milliseconds("wait", poll_wait or 0), now)
         receive.pauses.update(self.leases.pausing.values())
+        if self._ahead and not self._held and not any(it.ahead for it in self._receives):
+            jobs_max = min((runner.jobs_left for runner in self.runners if runner.capacity()), default=0)
+            receive.ahead = self._ahead.counts(topics, count, jobs_max, now)
         self._receives.add(receive)
         return receive
 
@@ -154,12 +184,17 @@ class Dispatcher(ABC):
             self.leases.release_deferred()
 
         ordinary = []
-        for message in messages:
-            attempt = self._hold(message, receive.began_at)
-            may_be_paused = any(pause.covers(attempt) for pause in receive.pauses)
+        for index, message in enumerate(messages):
+            attempt = self._add(message, receive.began_at)
+            attempt.is_ahead = index >= receive.max
+            may_be_paused = any(pause.covers(message) for pause in receive.pauses)
+            is_suspect = message.get("isolated") or message["id"] in self._suspect_ids
             if self.is_stopping or may_be_paused or now >= attempt.lease_ends_at:
                 self._finish(attempt, RELEASE)
-            elif message.get("isolated") or message["id"] in self._suspect_ids:
+            elif attempt.is_ahead and (is_suspect or message.get("last_attempt")):
+                # A kill of the worker costs each held job an attempt, and this one would die without having run.
+                self._release_unstarted(attempt, now)
+            elif is_suspect:
                 self._queue_suspect(attempt)
             else:
                 ordinary.append(attempt)
@@ -178,12 +213,10 @@ class Dispatcher(ABC):
         match event:
             case protocol.Started():
                 for started in filter(None, map(runner.attempts.get, event.numbers)):
-                    started.started_at = now
-                    runner.jobs_started += 1
-                    self.attempts_started += 0 if started.task.is_on_dead else 1
+                    self._record_start(started, runner, now)
             case protocol.Skipped():
                 for skipped in filter(None, map(runner.attempts.get, event.numbers)):
-                    self._finish(skipped, RELEASE)
+                    self._release_unstarted(skipped, now)
             case protocol.Heartbeat():
                 self._check_progress(runner, now)
                 runner.heard_at = now
@@ -257,9 +290,22 @@ class Dispatcher(ABC):
     def _handle_damage(self, runner: RunnerState, cause: str) -> None:
         """Deals with a runner whose state may be unfit for further jobs."""
 
+    def _record_start(self, attempt: Attempt, runner: RunnerState, now: float) -> None:
+        attempt.started_at = now
+        runner.jobs_started += 1
+        self.attempts_started += 0 if attempt.task.is_on_dead else 1
+        if attempt.is_ahead:
+            del self._held[attempt]
+            self.dispatched_at = now
+            if attempt.stop_cause:
+                # A runner ignores the interrupt of a job that it still holds.
+                runner.command(protocol.Interrupt(attempt.number, None))
+
     def _handle_attempt(self, attempt: Attempt, event: protocol.AttemptEvent, now: float) -> None:
         match event:
             case protocol.Finished():
+                if self._ahead:
+                    self._ahead.record_run(attempt.task.name, event.seconds, now)
                 self._record_end(attempt, Settlement(*event.settlement))
             case protocol.Returned():
                 attempt.has_returned = True
@@ -311,7 +357,7 @@ class Dispatcher(ABC):
         counts = Counter(attempt.task.name for attempt in attempts)
         return {it.task.name for it in attempts if it.has_unsaved_steps or counts[it.task.name] >= self._slots}
 
-    def _hold(self, message: dict[str, Any], asked_at: float) -> Attempt:
+    def _add(self, message: dict[str, Any], asked_at: float) -> Attempt:
         lease = message["lease_ms"] / 1000
         task = self.tasks[message["topic"]]
         attempt = Attempt(next(self._numbers), task, message, max(lease, 1.0), asked_at + lease)
@@ -320,10 +366,13 @@ class Dispatcher(ABC):
         return attempt
 
     def _distribute(self, attempts: list[Attempt], now: float) -> None:
-        """Starts, prefetches or releases each job. There may be less capacity than at their receive."""
+        """Starts, holds, prefetches or releases each job. There may be less capacity than at their receive."""
         batches: dict[RunnerState, list[Attempt]] = {}
+        ahead = []
         for attempt in attempts:
-            if not self._prefetched and (runner := self._runner_for(attempt)):
+            if attempt.is_ahead:
+                ahead.append(attempt)
+            elif not self._prefetched and (runner := self._runner_for(attempt)):
                 self._assign(attempt, runner)
                 batches.setdefault(runner, []).append(attempt)
             elif self._may_prefetch:
@@ -331,8 +380,35 @@ class Dispatcher(ABC):
             else:
                 self._finish(attempt, RELEASE)
 
+        if ahead:
+            self._hold(ahead, list(batches), now)
         for runner, batch in batches.items():
             self._send(runner, batch, now)
+
+    def _hold(self, attempts: list[Attempt], runners: list[RunnerState], now: float) -> None:
+        """Divides jobs among the runners that are about to start others of their response."""
+        start_by = min(now + HOLD_TIME, *(attempt.lease_ends_at for attempt in attempts))
+        for index, runner in enumerate(runners):
+            share = attempts[index :: len(runners)][: int(min(runner.jobs_left, BATCH_MAX))]
+            for attempt in share:
+                attempt.runner = runner
+                attempt.has_slot = True
+                attempt.start_by = start_by
+                runner.attempts[attempt.number] = attempt
+                self._held[attempt] = None
+            if share:
+                runner.jobs_left -= len(share)
+                runner.surplus[share[0].task.name] += len(share)
+                runner.command(protocol.Hold(_jobs_of(share), start_by))
+
+        for attempt in attempts:
+            if attempt.runner is None:
+                self._release_unstarted(attempt, now)
+
+    def _release_unstarted(self, attempt: Attempt, now: float) -> None:
+        if self._ahead and attempt.is_ahead:
+            self._ahead.rest(attempt.task.name, HOLD_TIME, now)
+        self._finish(attempt, RELEASE)
 
     def _runner_for(self, attempt: Attempt) -> RunnerState | None:
         """The runner with the most capacity, if any can start the job now."""
@@ -355,8 +431,7 @@ class Dispatcher(ABC):
         start_by = min(now + _START_TIMEOUT, *(attempt.lease_ends_at for attempt in batch))
         for attempt in batch:
             attempt.start_by = start_by
-        jobs = [(attempt.number, attempt.message | {LEASE_ENDS_AT: attempt.lease_ends_at}) for attempt in batch]
-        runner.command(protocol.Start(jobs, start_by))
+        runner.command(protocol.Start(_jobs_of(batch), start_by))
 
     def _take_slot(self, attempt: Attempt) -> None:
         assert attempt.runner is not None
@@ -436,13 +511,16 @@ class Dispatcher(ABC):
             self._suspect_ids.pop(attempt.id, None)
         self._finish(attempt, settlement)
         if pause := self.leases.pausing.get(attempt):
-            self._hold_back(pause)
+            self._hold_back(attempt, pause)
 
-    def _hold_back(self, pause: Pause) -> None:
+    def _hold_back(self, attempt: Attempt, pause: Pause) -> None:
         """Keeps the jobs that the broker has leased before their pause from starting."""
         for receive in self._receives:
             receive.pauses.add(pause)
-        self._release_unsent(filter(pause.covers, self.leases.held))
+        self._release_unsent(it for it in self.leases.held if pause.covers(it.message))
+        for runner in self.runners:
+            if runner.send:
+                runner.command(protocol.Recall(attempt.number, tuple(pause)))
 
     def _release_unsent(self, attempts: Iterable[Attempt]) -> None:
         for attempt in list(attempts):
@@ -461,10 +539,14 @@ class Dispatcher(ABC):
                     queue.remove(attempt)
         else:
             del attempt.runner.attempts[attempt.number]
-            if attempt.has_slot:
-                self._free_slot(attempt)
-            else:
+            self._held.pop(attempt, None)
+            if not attempt.has_slot:
                 self._end_wait(attempt)
+            elif attempt.task.name in attempt.runner.surplus:
+                attempt.has_slot = False
+                _decrement(attempt.runner.surplus, attempt.task.name)
+            else:
+                self._free_slot(attempt)
 
         _decrement(self._running, attempt.task.name)
         if attempt.unanswered:
@@ -499,7 +581,7 @@ class Dispatcher(ABC):
 
     def _check_limits(self, attempt: Attempt, now: float) -> None:
         if attempt.started_at is None and now > attempt.start_by:
-            self._finish(attempt, RELEASE)
+            self._release_unstarted(attempt, now)
         elif attempt.stop_cause:
             if now >= attempt.stop_by and attempt.runner and attempt.started_at is not None and not attempt.is_stuck:
                 attempt.is_stuck = True
@@ -519,6 +601,10 @@ class Dispatcher(ABC):
             attempt.is_reported_slow = True
             option = "handler_timeout" if attempt.task.group else "timeout"
             attempt.log.warning("has run for %.0f s; set `%s` to limit that", duration, option)
+
+
+def _jobs_of(attempts: list[Attempt]) -> list[tuple[int, dict[str, Any]]]:
+    return [(attempt.number, attempt.message | {LEASE_ENDS_AT: attempt.lease_ends_at}) for attempt in attempts]
 
 
 def _was_overdue_before_block(attempt: Attempt, runner: RunnerState) -> bool:

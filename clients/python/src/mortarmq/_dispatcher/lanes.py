@@ -19,7 +19,7 @@ from .dispatcher import Dispatcher, Receive
 from .leases import Result
 from .logs import warn_of_tasks
 from .monitor import Gate, Monitor
-from .protocol import BATCH_MAX, Declaration, Write
+from .protocol import BATCH_MAX, HOLD_TIME, Declaration, Write
 from .requests import (
     TASKS,
     Settled,
@@ -206,6 +206,7 @@ class Lanes:
         while not self._closed.is_set():
             with self._monitor:
                 self._monitor.wait(lambda: queue or self._closed.is_set(), None, self._gate)
+                self._monitor.wait(lambda: not dispatcher.is_holding or self._leases.pausing, HOLD_TIME, self._gate)
                 linger = dispatcher.dispatched_at + _LINGER - monotonic()
                 self._monitor.wait(self._is_batch_complete, linger, self._gate)
                 batch = self._leases.take(queue)

@@ -6,8 +6,8 @@ from typing import Any
 
 from .._retry import encode_json, is_temporary
 from .logs import is_fatal
-from .protocol import ACK, BATCH_MAX, RELEASE, Settlement
-from .state import Attempt, Pause, StopCause
+from .protocol import ACK, BATCH_MAX, RELEASE, Pause, Settlement
+from .state import Attempt, StopCause
 
 type Result = Mapping[str, Any]
 """The broker's response to one settlement or renewal."""
@@ -40,8 +40,8 @@ class Leases:
         attempt.settlement = settlement
         if is_fatal(attempt.message, settlement):
             attempt.fatal_error = attempt.fatal_error or (settlement.reason or "").partition("\n")[0]
-        if settlement.pauses:
-            self.pausing[attempt] = Pause(attempt.task.name, attempt.message["key"] if settlement.pauses_key else None)
+        if pause := settlement.pause_of(attempt.message):
+            self.pausing[attempt] = pause
         if settlement.action == "committed":
             del self.held[attempt]
             # Another attempt may have acked the job first, with another result.

@@ -19,8 +19,8 @@ class LocalDispatcher(Dispatcher):
     _stuck_hint = "; only `python -m mortarmq worker` can end such a job"
     _exhausted_hint = ", or use `python -m mortarmq worker`"
 
-    def __init__(self, slots: int, grace: float, prefetch: int = 0) -> None:
-        super().__init__(slots, grace, prefetch)
+    def __init__(self, slots: int, grace: float, prefetch: int = 0, *, leases_ahead: bool = False) -> None:
+        super().__init__(slots, grace, prefetch, leases_ahead=leases_ahead)
         self.runner = RunnerState(slots)
         self.runners.append(self.runner)
         self._isolated: list[Attempt] = []

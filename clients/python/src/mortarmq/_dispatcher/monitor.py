@@ -56,6 +56,13 @@ class Monitor:
             self._wait_once(gate or _LockGate(), condition, left)
         return True
 
+    def sleep(self, seconds: float, alarm: Callable[[], float]) -> None:
+        """Returns early at the time of the alarm, which other threads may set meanwhile."""
+        deadline = monotonic() + seconds
+        with self:
+            while (left := (due := min(deadline, alarm())) - monotonic()) > 0:
+                self.wait(lambda: alarm() < due, left)
+
     def _wait_once(self, gate: Gate, condition: Callable[[], object], timeout: float | None) -> None:
         try:
             self._waiters[gate] = condition

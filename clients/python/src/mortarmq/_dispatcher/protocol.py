@@ -10,6 +10,8 @@ GROUP = "default"
 """The consumer group of every task."""
 BATCH_MAX = 100
 """The broker's limit on the settlements or the jobs of one request."""
+HOLD_TIME = 0.01
+"""A job that was leased ahead of a slot is released if it has not started in this time."""
 DEAD_LETTERS = "$dlq."
 """Prefixes the name of a task to give the topic of its dead letters."""
 VALUE_BYTES_MAX = 1 << 20
@@ -33,6 +35,17 @@ type Action = Literal["ack", "nack", "release", "postpone", "dead", "committed",
 """A transaction has already acked a `committed` job. The dispatcher decides how a `stopped` one is settled."""
 
 
+class Pause(NamedTuple):
+    """The jobs that a postponement keeps from starting."""
+
+    task: str
+    key: str | None
+    """`None` stands for all jobs of the task."""
+
+    def covers(self, message: dict[str, Any]) -> bool:
+        return message["topic"] == self.task and self.key in (None, message.get("key"))
+
+
 class Settlement(NamedTuple):
     action: Action
     reason: str | None = None
@@ -52,6 +65,9 @@ class Settlement(NamedTuple):
     @property
     def pauses(self) -> bool:
         return self.pauses_task or self.pauses_key
+
+    def pause_of(self, message: dict[str, Any]) -> Pause | None:
+        return Pause(message["topic"], message["key"] if self.pauses_key else None) if self.pauses else None
 
 
 ACK = Settlement("ack")
@@ -99,6 +115,21 @@ class Start(NamedTuple):
     start_by: float
 
 
+class Hold(NamedTuple):
+    """As `Start`, but each job waits for the slot of another of its task. It precedes the `Start` of those."""
+
+    jobs: list[tuple[int, dict[str, Any]]]
+    start_by: float
+
+
+class Recall(NamedTuple):
+    """An attempt of any runner has asked for a pause, so the held jobs that this covers must not start."""
+
+    number: int
+    pause: tuple[Any, ...]
+    """The fields of a `Pause`."""
+
+
 class Interrupt(NamedTuple):
     """Tells an attempt to stop."""
 
@@ -127,7 +158,7 @@ class Stopping(NamedTuple):
     grace: float
 
 
-Command = Start | Interrupt | Resume | Conclude | Stopping
+Command = Start | Hold | Recall | Interrupt | Resume | Conclude | Stopping
 
 
 class Started(NamedTuple):
@@ -195,6 +226,8 @@ class Finished(NamedTuple):
     number: int
     settlement: tuple[Any, ...]
     """The fields of a `Settlement`."""
+    seconds: float = 0
+    """How long it has run. The dispatcher cannot tell, because it gets the events of short jobs together."""
 
 
 class Concluding(NamedTuple):

@@ -12,7 +12,7 @@ from .._retry import Request, Settling, encode_json
 from ..client import Client
 from ..message import Delivery, decode_delivery
 from .dispatcher import Receive
-from .protocol import ACK, GROUP, Action, Write
+from .protocol import ACK, GROUP, RELEASE, Action, Write
 from .state import Attempt
 
 
@@ -55,6 +55,8 @@ def work_request(items: Sequence[str], receive: Receive | None, subscription: Su
         body += f',"settle":[{",".join(items)}]'
     if receive:
         terms = {"topics": receive.topics, "max": receive.max, "running": receive.running, "wait_ms": receive.wait_ms}
+        if receive.ahead:
+            terms["ahead"] = receive.ahead
         if subscription.lease_ms:
             terms["lease_ms"] = subscription.lease_ms
         body += f',"receive":{encode_json(terms | {"payload_encoding": "base64"})}'
@@ -75,6 +77,9 @@ def settlement_item(attempt: Attempt) -> str:
     assert attempt.settlement is not None
     if attempt.settlement is ACK:
         return _item(attempt, "ack") + "}"
+    if attempt.settlement is RELEASE and attempt.is_ahead and attempt.message.get("cause") == "released":
+        # The broker backs off from the second release in a row, but never after a postponement.
+        return _item(attempt, "postpone") + ',"delay_ms":1}'
 
     action, reason, delay_ms, result, pauses_task, pauses_key, until, on_signal = attempt.settlement
     item = _item(attempt, action)

@@ -2,10 +2,11 @@
 
 import json
 import math
+from collections import Counter
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from itertools import chain
-from typing import Any, Literal, NamedTuple
+from typing import Any, Literal
 
 from .logs import JobLog
 from .protocol import NO_STEP, Command, Conclude, Conclusion, Settlement, TaskInfo, Write
@@ -18,17 +19,6 @@ BLOCKED_LEASES_MAX = 5
 """A block of this many lease lengths counts as a hang, unless a timeout allows more."""
 
 type StopCause = Literal["timeout", "cancel", "lost lease", "grace"]
-
-
-class Pause(NamedTuple):
-    """The jobs that a postponement keeps from starting."""
-
-    task: str
-    key: str | None
-    """`None` stands for all jobs of the task."""
-
-    def covers(self, attempt: Attempt) -> bool:
-        return attempt.task.name == self.task and self.key in (None, attempt.message.get("key"))
 
 
 @dataclass(slots=True, eq=False)
@@ -46,6 +36,9 @@ class Attempt:
     is_renewed: bool = True
     runner: RunnerState | None = None
     has_slot: bool = False
+    """Is also set while it is held for a slot, which its runner's `surplus` makes up for."""
+    is_ahead: bool = False
+    """Whether it was leased beyond the slots of its receive."""
     start_by: float = math.inf
     started_at: float | None = None
     """Is moved forward by the time for which the job has waited for the broker."""
@@ -137,6 +130,8 @@ class RunnerState:
     pid: int = 0
     attempts: dict[int, Attempt] = field(default_factory=dict)
     """The unfinished ones, by number."""
+    surplus: Counter[str] = field(default_factory=Counter)
+    """For each task, how many more jobs it has got than slots. That many of their ends free no slot."""
     unconcluded: dict[int, Attempt] = field(default_factory=dict)
     """The attempts that it has finished, and has yet to log or announce, by number."""
     announcing: set[int] = field(default_factory=set)

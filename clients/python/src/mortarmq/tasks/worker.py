@@ -1,7 +1,6 @@
 """The worker that runs the jobs of an app inside a program."""
 
 import os
-import time
 from collections.abc import Iterable, Sequence
 from contextlib import closing
 
@@ -37,15 +36,24 @@ class TaskWorker:
         tasks: The names of the tasks to serve, with or without the app's name. Defaults to all.
         concurrency: How many jobs run at once, over all tasks.
         grace: Seconds that running jobs get to finish when the worker stops.
+        lease_ahead: Whether to lease very short jobs before they have a slot, as the command does. It is off here,
+            because a call that holds the GIL would keep those jobs from other workers until it returns.
     """
 
     def __init__(
-        self, app: App, *, tasks: Iterable[str] | None = None, concurrency: int = CONCURRENCY, grace: Duration = GRACE
+        self,
+        app: App,
+        *,
+        tasks: Iterable[str] | None = None,
+        concurrency: int = CONCURRENCY,
+        grace: Duration = GRACE,
+        lease_ahead: bool = False,
     ) -> None:
         self._app = app
         self._tasks = _select(app, tasks)
         self._concurrency = concurrency
         self._grace = seconds("grace", grace)
+        self._leases_ahead = lease_ahead
         self._is_stopped = False
 
         if concurrency < 1:
@@ -64,7 +72,7 @@ class TaskWorker:
         """
         registry = self._app._registry
         check_tasks(registry, self._tasks)
-        dispatcher = LocalDispatcher(self._concurrency, self._grace)
+        dispatcher = LocalDispatcher(self._concurrency, self._grace, leases_ahead=self._leases_ahead)
         worker = LocalWorker(registry, self._tasks, dispatcher, declaration_of(registry, self._tasks))
 
         with stop_on_signals(self.stop), worker.client._nodes.outage.enabled(), closing(worker.runner):
@@ -92,7 +100,7 @@ class TaskWorker:
             worker.lanes.start()
 
         while not self._is_stopped and not worker.dispatcher.is_stopping:
-            time.sleep(TICK)
+            worker.monitor.sleep(TICK, worker.dispatcher.release_due_at)
             worker.tick()
             with worker.monitor:
                 worker.dispatcher.fail_if_exhausted(monotonic())

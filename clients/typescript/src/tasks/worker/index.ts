@@ -34,6 +34,8 @@ export interface RunOptions {
   tasks?: readonly string[];
   /** The time that running jobs get to finish when the worker stops; 25 s by default. */
   graceMs?: number;
+  /** Whether to lease very short jobs before they have a slot; true by default. */
+  leaseAhead?: boolean;
   /** Aborting it stops the worker. */
   signal?: AbortSignal;
   /** Defaults to that of the app, and then to `console`. */
@@ -54,6 +56,7 @@ export class TaskWorker {
   readonly #registry: Registry;
   readonly #concurrency: number;
   readonly #graceMs: number;
+  readonly #leasesAhead: boolean;
   readonly #hasLogger: boolean;
   readonly #log: Log;
   readonly #drain: Drain | undefined;
@@ -63,9 +66,10 @@ export class TaskWorker {
   #stopDispatcher: ((failure?: { error: unknown }) => void) | undefined;
 
   constructor(client: Client, registry: Registry, options: RunOptions, drain?: Drain) {
-    const { concurrency = 8, graceMs = 25_000, logger = console } = options;
+    const { concurrency = 8, graceMs = 25_000, leaseAhead = true, logger = console } = options;
     if (!isIntegerIn(concurrency, 1)) throw new RangeError("concurrency must be an integer of at least 1");
     if (!(graceMs >= 0)) throw new RangeError("graceMs must be at least 0");
+    if (typeof leaseAhead !== "boolean") throw new TypeError("leaseAhead must be true or false");
     checkLogger(logger);
 
     this.#client = client;
@@ -73,6 +77,8 @@ export class TaskWorker {
     this.tasks = registry.select(withoutNull(options.tasks));
     this.#concurrency = concurrency;
     this.#graceMs = graceMs;
+    // A drain must give the same result each time, however long its jobs take.
+    this.#leasesAhead = leaseAhead && !drain;
     this.#hasLogger = logger !== console;
     this.#log = new Log((record) => {
       if (!drain || record.level !== "info") writeRecord(logger, record);
@@ -147,6 +153,7 @@ export class TaskWorker {
     });
     const dispatcher = new LocalDispatcher(this.#jobs, {
       concurrency: this.#concurrency,
+      leasesAhead: () => this.#leasesAhead && standby.canDelegate,
       stuckMaxMs: this.#drain ? Infinity : this.#graceMs,
       log,
       send: runner.handle.bind(runner),

@@ -138,6 +138,10 @@ class Execution:
         """Is set if the attempt is fatal, and takes whether the broker has stored the death."""
         self.was_stopped = False
         """Whether it was told to stop before its function had ended."""
+        self.is_ahead = False
+        """Whether it has waited in its runner for the slot of another job."""
+        self.has_waited = False
+        """Whether it has ever given up its slot."""
         self.has_ended = False
         """Whether its settlement is known."""
         self.thread_calls: set[Future[Any]] = set()
@@ -293,6 +297,7 @@ class Execution:
     def begin_wait(self) -> None:
         """Gives up the slot. Several tasks or threads of one job may wait at once."""
         with self._waits_lock:
+            self.has_waited = True
             self._waits += 1
             if self._waits == 1:
                 self._report(Waiting(self.number))

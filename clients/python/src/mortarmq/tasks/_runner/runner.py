@@ -22,6 +22,7 @@ from .broker_waits import report_slow_waits
 from .conclusions import Conclusions
 from .event_loop import EventLoop, OwnEventLoop
 from .execution import Execution, GracePeriod, Host, Routine
+from .held import HeldJobs
 from .hooks import Hooks
 from .outcome import Outcomes
 from .routines import DeadRoutine, TaskRoutine, tracing_middleware
@@ -68,6 +69,7 @@ class Runner:
         self.outcomes = Outcomes(self._client, self._closed, fail)
         self.hooks = Hooks(registry, self._context, self._event_loop)
         self._executions: dict[int, Execution] = {}
+        self._held = HeldJobs()
         self._conclusions = Conclusions(self._tasks, self._context, report)
         self._loop = loop or (OwnEventLoop(fail) if any(task.is_async for task in self.served) else None)
         self._async_jobs: dict[asyncio.Task[Any] | None, int] = {}
@@ -97,6 +99,7 @@ class Runner:
 
     def handle(self, command: Command) -> None:
         """Only one thread at a time may call it. It never waits for a job."""
+        self._held.handle(command, monotonic())
         match command:
             case protocol.Start():
                 self._run(command.jobs, command.start_by)
@@ -129,10 +132,9 @@ class Runner:
                 self._conclusions.run(*execution)
                 continue
 
-            context = copy_for_job(self._context)
-            settlement = context.run(self.outcomes.run, execution, is_callers_thread=self.is_draining)
+            end = self._run_in_slot(execution, is_callers_thread=self.is_draining)
             self.is_lent_thread_idle = True
-            self._finish(execution, settlement)
+            self._unreported.append(end)
             self._flush()
 
     def end_threads(self) -> None:
@@ -159,32 +161,38 @@ class Runner:
     def _run(self, jobs: list[tuple[int, dict[str, Any]]], start_by: float) -> None:
         blocking = []
         for number, fields in jobs:
-            routine = self._routines[fields["topic"]]
-            execution = Execution(number, routine, fields, self.host, self._report)
-            self._executions[number] = execution
-            if routine.info.is_async:
+            execution = self._add(number, fields)
+            if execution.routine.info.is_async:
                 assert self._loop is not None
                 self._loop.call_soon(self._create_task, self._loop, execution, start_by)
             else:
                 blocking.append(execution)
 
-        if blocking and self._begin(blocking, start_by):
+        if blocking and (skip := self._begin(blocking, start_by)):
+            self._report(skip)
+        else:
             for execution in blocking:
                 self._give_thread(execution)
 
-    def _begin(self, executions: list[Execution], start_by: float) -> bool:
-        """Whether the jobs may run. Otherwise the dispatcher may already have released them."""
+    def _add(self, number: int, fields: dict[str, Any]) -> Execution:
+        execution = Execution(number, self._routines[fields["topic"]], fields, self.host, self._report)
+        self._executions[number] = execution
+        return execution
+
+    def _begin(self, executions: list[Execution], start_by: float) -> protocol.Skipped | None:
+        """Returns what to report if the jobs must not run. The dispatcher may then already have released them."""
         numbers = [execution.number for execution in executions]
         self._flush(protocol.Started(numbers))
-        if monotonic() <= start_by:
-            return True
+        now, first = monotonic(), executions[0]
+        if now <= start_by and (not first.is_ahead or self._held.allows(first.fields, now)):
+            return None
 
         for number in numbers:
             del self._executions[number]
-        self._report(protocol.Skipped(numbers))
-        return False
+        return protocol.Skipped(numbers)
 
-    def _finish(self, execution: Execution, settlement: Settlement) -> None:
+    def _finish(self, execution: Execution, settlement: Settlement, started_at: float) -> protocol.Finished:
+        self._held.record_end(execution.number, execution.fields, settlement)
         del self._executions[execution.number]
         execution.has_ended = True
         if execution.was_stopped:
@@ -192,7 +200,30 @@ class Runner:
             report_slow_waits(lambda other: other is execution)
         if execution.log_conclusion or execution.on_stored:
             self._conclusions.keep(execution)
-        self._unreported.append(protocol.Finished(execution.number, tuple(settlement)))
+        return protocol.Finished(execution.number, tuple(settlement), monotonic() - started_at)
+
+    def _successor(self, ended: Execution) -> tuple[Execution, float] | None:
+        """The held job that takes over a slot, with its deadline. A job that has waited may have no slot to pass on."""
+        if ended.has_waited or not (job := self._held.take(ended.fields["topic"], monotonic())):
+            return None
+        execution = self._add(job.number, job.message)
+        execution.is_ahead = True
+        return execution, job.start_by
+
+    def _run_in_slot(self, execution: Execution, *, is_callers_thread: bool = False) -> Event:
+        """Runs a blocking job, and then the held ones that get its slot. The caller reports the last end."""
+        while True:
+            started_at = monotonic()
+            context = copy_for_job(self._context)
+            settlement = context.run(self.outcomes.run, execution, is_callers_thread=is_callers_thread)
+            end = self._finish(execution, settlement, started_at)
+            if not (successor := self._successor(execution)):
+                return end
+
+            self._unreported.append(end)
+            execution, start_by = successor
+            if skip := self._begin([execution], start_by):
+                return skip
 
     def _flush(self, *more: Event) -> None:
         events = []
@@ -223,10 +254,10 @@ class Runner:
                 self._flush()
 
             started_at = monotonic()
-            settlement = copy_for_job(self._context).run(self.outcomes.run, execution)
+            end = self._run_in_slot(execution)
             # The report may bring the next job, which must find this thread idle.
             self._idle.append(None)
-            self._finish(execution, settlement)
+            self._unreported.append(end)
             if self._ready.empty() or monotonic() > started_at + _QUICK:
                 self._flush()
 
@@ -238,25 +269,33 @@ class Runner:
         self._async_jobs[job] = execution.number
         job.add_done_callback(self._end_task)
 
-    async def _work_async(self, loop: EventLoop, execution: Execution, start_by: float) -> None:
+    async def _work_async(self, loop: EventLoop, execution: Execution, start_by: float) -> bool:
+        """Returns whether it has passed its slot on. Its end is then reported with the start of that job."""
         job = asyncio.current_task()
         assert job is not None
         execution.cancel = functools.partial(loop.call_soon, job.cancel)
         loop.heartbeat.record_progress()
-        if not self._begin([execution], start_by):
-            return
+        if skip := self._begin([execution], start_by):
+            self._report(skip)
+            return False
 
         started_at = monotonic()
-        self._finish(execution, await self.outcomes.run_async(execution))
+        settlement = await self.outcomes.run_async(execution)
+        self._unreported.append(self._finish(execution, settlement, started_at))
+        if successor := self._successor(execution):
+            self._create_task(loop, *successor)
         loop.heartbeat.record_progress()
         if monotonic() > started_at + _QUICK:
             self._flush()
+        return successor is not None
 
-    def _end_task(self, job: asyncio.Task[None]) -> None:
+    def _end_task(self, job: asyncio.Task[bool]) -> None:
         # Another job can cancel a task before its first step. The dispatcher then releases it as not started.
         self._executions.pop(self._async_jobs.pop(job), None)
-        self._flush()
-        if not job.cancelled() and (error := job.exception()):
+        error = None if job.cancelled() else job.exception()
+        if job.cancelled() or error or not job.result():
+            self._flush()
+        if error:
             self._fail(error)
 
     def _start_thread(self, target: Callable[[], None]) -> None:
