@@ -1,7 +1,7 @@
 """What a seed draws: the worker's flags, the jobs and the events. Times are seconds from the start of the search."""
 
 import random
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 
 from .sites import MEMORY_LIMIT
 
@@ -9,6 +9,8 @@ LEASE_S = 3
 GRACE_S = 2
 UNTIMED = ["plain", "plain_async"]
 TIMED = ["timed", "timed_async", "limited"]
+BRIEF = ["brief", "brief_async"]
+"""Only these have enough attempts to be leased ahead."""
 
 WELL_BEHAVED = {"work", "hold", "wait", "block", "leak"}
 """These return. `block` keeps its whole process from running for a while, and `wait` awaits another job's result."""
@@ -18,6 +20,7 @@ FAILING = {"raise", "exit", "crash"}
 # The only other behavior is `trap`, which returns, and leaves a timer that ends its process.
 
 _LENGTH_S = 4
+_BURST_SIZE = 80
 
 
 @dataclass
@@ -50,6 +53,8 @@ class Plan:
     max_memory: str | None
     jobs: list[Job]
     events: list[Event]
+    bursts: list[list[Job]] = field(default_factory=list)
+    """The jobs of each are enqueued together, so that the worker leases them ahead."""
 
     @property
     def slots(self) -> int:
@@ -73,7 +78,18 @@ def draw(seed: int) -> Plan:
     kinds = ["sigterm", "sigterm to the group", "kill child", "kill parent", "broker outage", "proxy 404", "proxy 502"]
     lengths = [0.3, 1.5, LEASE_S + 0.5]
     events = [Event(_time(rng), kind, rng.choice(lengths)) for kind in rng.choices(kinds, k=rng.randint(0, 3))]
-    return Plan(processes, concurrency, max_jobs, max_memory, jobs, events)
+    # Each few jobs would cost a new process.
+    bursts = [] if max_jobs else [_burst(rng, at) for at in (_time(rng), *(event.at for event in events[:1]))]
+    return Plan(processes, concurrency, max_jobs, max_memory, jobs, events, bursts)
+
+
+def _burst(rng: random.Random, at: float) -> list[Job]:
+    """Very short jobs, with one in their later half that keeps the held ones from starting."""
+    task = rng.choice(BRIEF)
+    jobs = [Job(at, task, "work") for _ in range(_BURST_SIZE)]
+    obstacle = Job(at, task, rng.choice(["work", "block", "wait", "trap"]), ms=rng.choice([20, 500]))
+    jobs[rng.randrange(_BURST_SIZE // 2, _BURST_SIZE)] = obstacle
+    return jobs
 
 
 def _good_jobs(rng: random.Random, slots: int) -> list[Job]:

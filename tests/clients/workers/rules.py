@@ -55,6 +55,11 @@ def _wrong_ends(history: History, job_id: str, fate: Fate) -> Iterator[str]:
     elif state == "dead" and len(_failed(fate)) != MAX_ATTEMPTS[fate.job.task]:
         yield f"the job is dead after {len(_failed(fate))} failed attempts"
 
+    for run in runs:
+        last = [lease for lease in fate.leases if lease.start - _CLOCK_ERROR_S <= run.started][-1:]
+        if any(it.outcome == "released" and it.end + _CLOCK_ERROR_S < run.started for it in last):
+            yield f"the run {run.name} has started after its job was released"
+
     if fate.job.does in WELL_BEHAVED:
         return
     for lease in _failed(fate):

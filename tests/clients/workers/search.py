@@ -51,6 +51,8 @@ class Search:
             self._history.start = time.monotonic()
             for job in self._plan.jobs:
                 self._after(job.at, partial(self._enqueue, job))
+            for burst in self._plan.bursts:
+                self._after(burst[0].at, partial(self._enqueue_burst, burst))
             for event in self._plan.events:
                 self._after(event.at, partial(self._cause, event))
 
@@ -116,15 +118,26 @@ class Search:
         if not self._site.node.process:
             return self._after(0.1, partial(self._enqueue, job))
 
-        arguments = {"ms": job.ms, "variant": job.variant}
-        if job.does == "wait":
-            arguments["other"] = self._enqueue(Job(job.at, job.task, "work"), delay_ms=700)
-        job_id = self._site.enqueue(job.task, job.does, delay_ms=delay_ms, **arguments)
-
+        job_id = self._site.enqueue(job.task, delay_ms=delay_ms, **self._arguments_of(job))
         self._history.fates[job_id] = Fate(job)
         if job.cancel_after is not None:
             self._cancel(job_id, job.cancel_after)
         return job_id
+
+    def _enqueue_burst(self, jobs: list[Job]) -> None:
+        if not self._site.node.process:
+            self._after(0.1, partial(self._enqueue_burst, jobs))
+            return
+
+        ids = self._site.enqueue_each(jobs[0].task, [self._arguments_of(job) for job in jobs])
+        self._history.fates |= {job_id: Fate(job) for job_id, job in zip(ids, jobs, strict=True)}
+
+    def _arguments_of(self, job: Job) -> dict:
+        """Also enqueues the job that this one waits for."""
+        arguments = {"does": job.does, "ms": job.ms, "variant": job.variant}
+        if job.does == "wait":
+            arguments["other"] = self._enqueue(Job(job.at, job.task, "work"), delay_ms=700)
+        return arguments
 
     def _cancel(self, job_id: str, after: float) -> None:
         runs = self._site.records.runs(job_id)
@@ -153,7 +166,7 @@ class Search:
         return self._site.workers[-1]
 
     def _launch_worker(self) -> Worker:
-        return self._site.launch(*self._plan.flags(), grace_s=GRACE_S, lease_s=LEASE_S)
+        return self._site.launch(*self._plan.flags(), grace_s=GRACE_S, lease_s=LEASE_S, BRIEF_TASKS="1")
 
     def _start_worker(self) -> None:
         """A worker may fail if the broker is unreachable at its start, so no outage begins before it serves."""

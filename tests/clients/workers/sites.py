@@ -20,7 +20,15 @@ from .records import Lease, Records, Run, leases_of
 
 LANGUAGES = ["python", "typescript"]
 # These two are as the programs declare them.
-MAX_ATTEMPTS = {"plain": 3, "plain_async": 3, "timed": 2, "timed_async": 2, "limited": 2}
+MAX_ATTEMPTS = {
+    "plain": 3,
+    "plain_async": 3,
+    "timed": 2,
+    "timed_async": 2,
+    "limited": 2,
+    "brief": 10,
+    "brief_async": 10,
+}
 MAX_LEASES = {"limited": 1}
 MEMORY_LIMIT = "180MiB"
 """Above the size of a fresh process, and below that of one that has leaked."""
@@ -185,8 +193,11 @@ class Site:
         return self.enqueue_many(1, task, does, **arguments)[0]
 
     def enqueue_many(self, count: int, task: str, does: str, *, delay_ms: int = 0, **arguments: object) -> list[str]:
-        message = {"payload": {"does": does, **arguments}} | ({"delay_ms": delay_ms} if delay_ms else {})
-        response = self.node.http("POST", f"/v1/topics/{task}/produce/batch", {"messages": [message] * count})
+        return self.enqueue_each(task, [{"does": does, **arguments}] * count, delay_ms=delay_ms)
+
+    def enqueue_each(self, task: str, payloads: list[dict], *, delay_ms: int = 0) -> list[str]:
+        messages = [{"payload": it} | ({"delay_ms": delay_ms} if delay_ms else {}) for it in payloads]
+        response = self.node.http("POST", f"/v1/topics/{task}/produce/batch", {"messages": messages})
         return [it["id"] for it in response.json()["messages"]]
 
     def status(self, job: str) -> dict:

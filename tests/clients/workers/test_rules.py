@@ -37,6 +37,14 @@ def test_right_end(change):
     assert broken_rules(history) == ({"right end"} if change else set())
 
 
+@pytest.mark.parametrize(("started", "is_right"), [(0.5, True), (1.5, False)])
+def test_a_released_job_never_starts(started, is_right):
+    history = history_of()
+    add_job(history, Lease(1, 0, 1, "released"), Lease(1, 2, 3, "acked"))
+    history.runs[0].started = history.runs[0].last_seen = started
+    assert broken_rules(history) == (set() if is_right else {"right end"})
+
+
 @pytest.mark.parametrize(("error", "is_right"), [("exceeded its timeout", True), ("killed by SIGSEGV", False)])
 def test_error_names_the_fault_of_the_job(error, is_right):
     history = history_of()

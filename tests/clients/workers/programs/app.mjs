@@ -159,6 +159,11 @@ declare("plain_async", { maxAttempts: 3 });
 declare("timed", { maxAttempts: 2, timeoutMs: 1000 });
 declare("timed_async", { maxAttempts: 2, timeoutMs: 1000 });
 declare("limited", { maxAttempts: 2, timeoutMs: 1000, maxLeases: 1 });
+if (process.env.BRIEF_TASKS) {
+  // With fewer attempts, the broker leases no job ahead.
+  declare("brief", { maxAttempts: 10 });
+  declare("brief_async", { maxAttempts: 10 });
+}
 for (let number = 0; number < Number(process.env.IDLE_TASKS ?? 0); number++) declare(`idle${number}`);
 
 record("import");

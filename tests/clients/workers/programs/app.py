@@ -182,6 +182,10 @@ declare("plain_async", max_attempts=3, is_async=True)
 declare("timed", max_attempts=2, timeout=1)
 declare("timed_async", max_attempts=2, timeout=1, is_async=True)
 declare("limited", max_attempts=2, timeout=1, max_leases=1)
+if os.environ.get("BRIEF_TASKS"):
+    # With fewer attempts, the broker leases no job ahead.
+    declare("brief", max_attempts=10)
+    declare("brief_async", max_attempts=10, is_async=True)
 for number in range(int(os.environ.get("IDLE_TASKS", 0))):
     declare(f"idle{number}")
 
