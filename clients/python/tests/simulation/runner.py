@@ -6,7 +6,7 @@ import math
 from mortarmq._command.channel import Exit, Log, Logged
 from mortarmq._dispatcher import protocol
 from mortarmq._dispatcher.protocol import LEASE_ENDS_AT, Conclusion, Settlement
-from mortarmq.tasks._runner.held import HeldJobs
+from mortarmq._handlers.held import HeldJobs
 
 HEARTBEAT_INTERVAL = 0.25
 REPORTS = {"wait": protocol.Waiting, "wake": protocol.Resuming, "advance": protocol.Advanced}
@@ -79,7 +79,8 @@ class Runner:
             self._start(protocol.Start([(held.number, held.message)], held.start_by))
 
     def _handle(self, command):
-        self._held.handle(command, self._clock.now)
+        if withdrawn := self._held.handle(command, self._clock.now):
+            self._report(protocol.Skipped(withdrawn))
         match command:
             case protocol.Start():
                 self._start(command)

@@ -57,8 +57,6 @@ export class LocalDispatcher implements Dispatcher {
   readonly #slots: Slots;
   /** The suspects among the held jobs. */
   readonly #suspects = new Set<Job>();
-  /** The queued jobs that are no suspects, oldest first. Some may have been released since. */
-  readonly #prefetched: Job[] = [];
   #limit: string | undefined;
   #allStuckSince: number | undefined;
 
@@ -71,19 +69,22 @@ export class LocalDispatcher implements Dispatcher {
 
   handleReport(report: Report, now: number): void {
     this.#slots.handleReport(report, now);
+    // A prefetched job has no deadline for its start, and its lease may have ended during a block.
+    const job = report.type === "started" && this.#options.prefetch ? this.#slots.jobs.get(report.serial) : undefined;
+    if (job && now >= job.deadline) this.#slots.interrupt(job, "lost", now);
   }
 
   free(): number {
     const { concurrency, prefetch = 0 } = this.#options;
-    const { asked, queued, taken } = this.#jobs;
+    const { asked, unfinished, taken } = this.#jobs;
     if (this.#activeSuspect()) return 0;
     if (!this.mayPrefetch) return concurrency - taken;
     // The responses to two requests could cross, and their jobs would start out of order.
     if (asked > 0) return 0;
 
     // While jobs wait, no slot is idle, so a request can wait until it is worth its cost.
-    const free = concurrency + prefetch - taken - queued.size;
-    return queued.size > 0 && free < Math.min(prefetch / 2, BATCH_MAX) ? 0 : free;
+    const free = concurrency + prefetch - unfinished;
+    return unfinished > taken && free < Math.min(prefetch / 2, BATCH_MAX) ? 0 : free;
   }
 
   batchMax(): number {
@@ -101,8 +102,8 @@ export class LocalDispatcher implements Dispatcher {
 
   place(job: Job): void {
     if (!this.#jobs.isSuspect(job)) {
-      if (this.mayPrefetch) this.#prefetched.push(job);
-      else if (this.#hasFreeSlot()) this.#start(job);
+      if (this.#hasFreeSlot()) this.#start(job);
+      else if (this.mayPrefetch) this.#slots.hold(job);
       else this.#jobs.finish(job, RELEASE);
     } else if (this.#activeSuspect()) {
       this.#jobs.finish(job, RELEASE);
@@ -111,16 +112,10 @@ export class LocalDispatcher implements Dispatcher {
     }
   }
 
-  advance(now: number): void {
+  advance(): void {
     for (const job of this.#jobs.resuming) {
       if (!this.#hasFreeSlot() || this.#jobs.taken + this.#jobs.promised >= this.size) break;
       if (!this.#suspects.has(job)) this.#slots.resume(job);
-    }
-
-    for (let job; this.#hasFreeSlot() && (job = this.#prefetched.shift());) {
-      if (job.state !== "queued") continue;
-      if (now < job.deadline) this.#start(job);
-      else this.#jobs.finish(job, RELEASE);
     }
 
     const suspect = this.#activeSuspect();

@@ -8,7 +8,7 @@ import type { Slots } from "./slots.js";
 
 /**
  * - `queued`: no runner has it yet.
- * - `sent`: a runner has it, and has not started it. If it was leased ahead, it may still wait for a slot there.
+ * - `sent`: a runner has it, and has not started it. If it was leased ahead or prefetched, it may still wait for a slot there.
  * - `waiting`: it waits for a result or the broker, and `resuming` when that is over and waits for a slot.
  * - `finished`: its code has stopped, and it has its settlement.
  */

@@ -55,7 +55,7 @@ export class Slots {
     this.#sendJob("start", job, startBy);
   }
 
-  /** Sends a job that was leased ahead, to wait for the slot of another of its task. Returns false if it takes no more. */
+  /** Sends a job that waits for the slot of another of its task. Returns false if it takes no more. */
   hold(job: Job): boolean {
     this.reserve(job);
     this.#addSurplus(job.task, 1);
@@ -73,10 +73,12 @@ export class Slots {
   interrupt(job: Job, cause: Interruption, now: number): void {
     if (job.interruption || job.isDecided) return;
     job.interruption = { cause, at: now };
+    // A runner in this process finishes a held job before `send` returns.
+    const { hasSlot } = job;
     this.send({ type: "interrupt", serial: job.serial, cause });
 
     // A wait for a slot would look like a refusal to stop.
-    if (!job.hasSlot) this.resume(job);
+    if (!hasSlot) this.resume(job);
   }
 
   finish(job: Job, settlement: Settlement): void {
@@ -142,9 +144,6 @@ export class Slots {
         job.startedAt = now;
         this.#all.move(job, "running");
         job.shareStart();
-        if (job.heldUntil === undefined) break;
-        // A runner ignores the interrupt of a job that it still holds.
-        if (job.interruption) this.send({ type: "interrupt", serial: job.serial, cause: job.interruption.cause });
         break;
       case "waiting":
       case "resuming":

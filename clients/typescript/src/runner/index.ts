@@ -37,7 +37,7 @@ export class Runner {
   readonly #running = new AbortController();
   /** The unfinished attempts, by their serials. */
   readonly #attempts = new Map<number, Attempt>();
-  readonly #held = new HeldJobs();
+  readonly #held: HeldJobs;
   /** Ends the span of each settlement that the broker does not have yet. */
   readonly #spans = new Map<number, () => void>();
   /** Logs each fatal attempt whose settlement the broker does not have yet, in the context of its job. */
@@ -47,6 +47,7 @@ export class Runner {
     this.#nodes = nodes;
     this.#options = options;
     this.#tasks = new Map(options.tasks.map((task) => [task.name, task]));
+    this.#held = new HeldJobs(options.report);
     this.#outermost = tracingMiddleware(nodes);
     setMaxListeners(0, this.#running.signal);
   }

@@ -6,13 +6,14 @@ import { inspect } from "node:util";
 
 import { isError } from "../checks.js";
 import { ACK, RELEASE, timeoutProblem } from "../dispatcher/protocol.js";
-import type { Interruption, JobFields, Order, Report, Settlement, TaskInfo } from "../dispatcher/protocol.js";
+import type { Interruption, JobFields, JobOrder, Order, Report, Settlement, TaskInfo } from "../dispatcher/protocol.js";
 import { HandlerTimeoutError, LeaseLostError, Postpone } from "../errors.js";
 import { checkNotPostponed, Delivery, encodeBatch, inheritFrom, Publish } from "../message.js";
 import type { Nodes } from "../nodes.js";
 import { transaction } from "../request.js";
 import { failureSettlement, findMistake, isOutage, isVerdict, OUTAGE_PAUSE_MS } from "../runner/handler.js";
 import { SetupError, truncate } from "../runner/handler.js";
+import { HeldJobs } from "../runner/held.js";
 import { Starter } from "../runner/starter.js";
 import { Stoppable } from "../runner/stoppable.js";
 import { transact } from "../runner/transaction.js";
@@ -40,6 +41,7 @@ export class HandlerRunner {
   readonly #running = new AbortController();
   /** The unfinished calls, by their serials. */
   readonly #calls = new Map<number, Call>();
+  readonly #held: HeldJobs;
   #hasSeenKey = false;
   /** While it is pending, every handler waits for it, so that they start in order. */
   #orderCheck: Promise<unknown> | undefined;
@@ -48,17 +50,21 @@ export class HandlerRunner {
   constructor(nodes: Nodes, options: HandlerRunnerOptions) {
     this.#nodes = nodes;
     this.#options = options;
+    this.#held = new HeldJobs(options.report);
     setMaxListeners(0, this.#running.signal);
   }
 
   /** Runs none of the application's code before it returns. */
   readonly handle = (order: Order): void => {
+    this.#held.handle(order);
     if (order.type === "start") {
-      const call = new Call(order.serial, order.fields);
-      this.#calls.set(order.serial, call);
-      this.#starter.add(call);
+      this.#add(order);
     } else if (order.type === "interrupt") {
-      queueMicrotask(() => this.#calls.get(order.serial)?.interrupt(order.cause, this.#options.task));
+      const call = this.#calls.get(order.serial);
+      const interrupt = (): void => call?.interrupt(order.cause, this.#options.task);
+      // Until its handler is called, its signal has no listeners.
+      if (call?.isCalled) queueMicrotask(interrupt);
+      else interrupt();
     } else if (order.type === "conclude") {
       // The error of a handler is logged when it is thrown, also in the last attempt.
       this.#options.report({ type: "concluding", serial: order.serial });
@@ -72,6 +78,12 @@ export class HandlerRunner {
     this.#running.abort();
   }
 
+  #add({ serial, fields }: JobOrder): void {
+    const call = new Call(serial, fields);
+    this.#calls.set(serial, call);
+    this.#starter.add(call);
+  }
+
   async #run(call: Call): Promise<void> {
     const { serial, message } = call;
     const { report, checkOrder } = this.#options;
@@ -82,8 +94,10 @@ export class HandlerRunner {
     if (this.#orderCheck) await this.#orderCheck;
 
     let settlement = RELEASE;
+    // The dispatcher may answer this report with an interrupt.
+    if (!this.#isStopping && !call.stopReason) report({ type: "started", serial });
     if (!this.#isStopping && !call.stopReason) {
-      report({ type: "started", serial });
+      call.isCalled = true;
       const { tracing, current } = this.#nodes;
       const process = (): Promise<Settlement> => inheritFrom(message, () => this.#process(call));
       try {
@@ -93,6 +107,8 @@ export class HandlerRunner {
       }
     }
     this.#calls.delete(serial);
+    const successor = this.#held.take(message.topic);
+    if (successor) this.#add(successor);
     report({ type: "finished", serial, settlement });
   }
 
@@ -174,6 +190,7 @@ export class HandlerRunner {
 class Call extends Stoppable {
   readonly serial: number;
   readonly message: Delivery;
+  isCalled = false;
 
   constructor(serial: number, fields: JobFields) {
     super();

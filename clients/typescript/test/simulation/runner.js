@@ -17,7 +17,7 @@ export class Runner {
   #record;
   #report;
   #ids = new Map();
-  #held = new HeldJobs();
+  #held;
   #beatAt = -Infinity;
 
   constructor(clock, broker, name, record, report) {
@@ -26,6 +26,7 @@ export class Runner {
     this.#name = name;
     this.#record = record;
     this.#report = report;
+    this.#held = new HeldJobs(report);
   }
 
   isRunning(handle) {

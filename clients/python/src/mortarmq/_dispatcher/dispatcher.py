@@ -3,14 +3,13 @@
 # Invariants
 
 - A job has a slot from its dispatch until its code has stopped, except while it waits for a result or the broker.
-- A job that was leased ahead is held by a runner until another job of its task passes its slot on, or for `HOLD_TIME`.
-  It is never a last attempt or a suspect.
+- A job that was leased ahead or prefetched is held by a runner until another job of its task passes its slot on.
+  One that was leased ahead waits for `HOLD_TIME` at most, and is never a last attempt or a suspect.
 - A lease counts from the start of its request, and no job starts after its lease may have ended.
 - No outage expires a lease, so a job in a step has lost its lease only when the broker says so.
 - A job is settled only after the broker has taken or refused its finished work.
 - Its lease is renewed until the broker has confirmed its settlement.
-- A free slot goes first to a job whose wait is over, then to the oldest prefetched one, then to a suspect, and only
-  then to a new job.
+- A free slot goes first to a job whose wait is over, then to a suspect, and only then to a new job.
 - A task that has `on_dead` is asked for jobs only when the broker has responded to its declaration.
 - Once a job has paused its task or key, no job of that task or key goes to a runner unless the broker leased it after
   the pause.
@@ -115,7 +114,6 @@ class Dispatcher(ABC):
         self._held: dict[Attempt, None] = {}
         """The jobs that were leased ahead and have not started, the oldest first."""
         self._prefetch = prefetch
-        self._prefetched: deque[Attempt] = deque()
         self._may_prefetch = False
         """Whether `prefetch` is set, and the last response with jobs has named no limit."""
         self._limit: str | None = None
@@ -248,11 +246,10 @@ class Dispatcher(ABC):
 
         timeout = attempt.task.timeout if cause == "timeout" else None
         attempt.log.warning(f"exceeded its timeout of {timeout:g} s" if timeout else _STOP_TEXTS[cause])
-        if self._is_unsent(attempt):
+        if attempt.runner is None or attempt.runner.send is None:
             self._finish(attempt, RELEASE)
             return
 
-        assert attempt.runner is not None
         attempt.stop_cause = cause
         attempt.stop_by = now + STOP_TIMEOUT
         if not attempt.has_slot:
@@ -298,7 +295,7 @@ class Dispatcher(ABC):
             del self._held[attempt]
             self.dispatched_at = now
             if attempt.stop_cause:
-                # A runner ignores the interrupt of a job that it still holds.
+                # The interrupt may have come while the job was neither held nor running.
                 runner.command(protocol.Interrupt(attempt.number, None))
 
     def _handle_attempt(self, attempt: Attempt, event: protocol.AttemptEvent, now: float) -> None:
@@ -329,7 +326,8 @@ class Dispatcher(ABC):
     def _wanted(self) -> int:
         if self._may_prefetch and not self.is_stopping:
             # The responses to two receives could arrive out of order.
-            return 0 if self._receives else min(self._free_slots + self._prefetch - len(self._prefetched), BATCH_MAX)
+            held = sum(runner.surplus.total() for runner in self.runners)
+            return 0 if self._receives else min(self._free_slots + self._prefetch - held, BATCH_MAX)
         if self.is_stopping or self._free_slots <= self._requested:
             return 0
         # Announcements have no slot, so slow ones would otherwise pile up without a limit.
@@ -366,28 +364,28 @@ class Dispatcher(ABC):
         return attempt
 
     def _distribute(self, attempts: list[Attempt], now: float) -> None:
-        """Starts, holds, prefetches or releases each job. There may be less capacity than at their receive."""
+        """Starts, holds or releases each job. There may be less capacity than at their receive."""
         batches: dict[RunnerState, list[Attempt]] = {}
-        ahead = []
+        held = []
         for attempt in attempts:
-            if attempt.is_ahead:
-                ahead.append(attempt)
-            elif not self._prefetched and (runner := self._runner_for(attempt)):
+            if not attempt.is_ahead and (runner := self._runner_for(attempt)):
                 self._assign(attempt, runner)
                 batches.setdefault(runner, []).append(attempt)
-            elif self._may_prefetch:
-                self._prefetched.append(attempt)
+            elif attempt.is_ahead or self._may_prefetch:
+                held.append(attempt)
             else:
                 self._finish(attempt, RELEASE)
 
-        if ahead:
-            self._hold(ahead, list(batches), now)
+        if held and self._may_prefetch:
+            self._hold(held, self.runners, math.inf, now)
+        elif held:
+            # Another runner may be busy with slow jobs.
+            self._hold(held, list(batches), min(now + HOLD_TIME, held[0].lease_ends_at), now)
         for runner, batch in batches.items():
             self._send(runner, batch, now)
 
-    def _hold(self, attempts: list[Attempt], runners: list[RunnerState], now: float) -> None:
-        """Divides jobs among the runners that are about to start others of their response."""
-        start_by = min(now + HOLD_TIME, *(attempt.lease_ends_at for attempt in attempts))
+    def _hold(self, attempts: list[Attempt], runners: list[RunnerState], start_by: float, now: float) -> None:
+        """Divides jobs without a slot among the runners."""
         for index, runner in enumerate(runners):
             share = attempts[index :: len(runners)][: int(min(runner.jobs_left, BATCH_MAX))]
             for attempt in share:
@@ -395,7 +393,8 @@ class Dispatcher(ABC):
                 attempt.has_slot = True
                 attempt.start_by = start_by
                 runner.attempts[attempt.number] = attempt
-                self._held[attempt] = None
+                if attempt.is_ahead:
+                    self._held[attempt] = None
             if share:
                 runner.jobs_left -= len(share)
                 runner.surplus[share[0].task.name] += len(share)
@@ -415,7 +414,9 @@ class Dispatcher(ABC):
         best = None
         most = 0
         for runner in self.runners if self._free_slots > 0 else ():
-            if (capacity := runner.capacity()) > most and not (attempt.task.is_async and runner.is_loop_blocked):
+            # A prefetched job may wait for the event loop. If it were held beside a free slot, none might pass to it.
+            is_blocked = attempt.task.is_async and runner.is_loop_blocked and not self._may_prefetch
+            if (capacity := runner.capacity()) > most and not is_blocked:
                 best = runner
                 most = capacity
         return best
@@ -456,15 +457,7 @@ class Dispatcher(ABC):
                 self._take_slot(attempt)
                 runner.command(protocol.Resume(attempt.number))
 
-        while self._prefetched and (runner := self._runner_for(self._prefetched[0])):
-            attempt = self._prefetched[0]
-            if now >= attempt.lease_ends_at:
-                self._finish(attempt, RELEASE)
-            else:
-                self._assign(self._prefetched.popleft(), runner)
-                self._send(runner, [attempt], now)
-
-        if self._suspects and not self._prefetched:
+        if self._suspects:
             self._start_suspects(now)
 
     def _record_wait(self, attempt: Attempt) -> None:
@@ -534,9 +527,8 @@ class Dispatcher(ABC):
     def _finish(self, attempt: Attempt, settlement: Settlement) -> None:
         """Settles a job whose code does not run."""
         if attempt.runner is None:
-            for queue in (self._suspects, self._prefetched):
-                if attempt in queue:
-                    queue.remove(attempt)
+            if attempt in self._suspects:
+                self._suspects.remove(attempt)
         else:
             del attempt.runner.attempts[attempt.number]
             self._held.pop(attempt, None)

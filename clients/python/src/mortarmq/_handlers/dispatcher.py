@@ -23,29 +23,12 @@ class HandlerDispatcher(LocalDispatcher):
             self.stop_job(attempt, "lost lease", now)
         if attempt.settlement or attempt.stop_cause:
             return False
-        attempt.started_at = now
+        attempt.started_at = self.dispatched_at = now
         return True
 
-    def ack(self, attempt: Attempt, now: float) -> Attempt | None:
-        """Settles a job that has succeeded. Returns the prefetched job that takes over its slot, if there is one.
-
-        It is a shortcut for `Finished` and `Start`, which cost as much as all the rest of a short handler's work.
-        """
-        if not self._prefetched:
-            self._finish(attempt, ACK)
-            return None
-
-        del self.runner.attempts[attempt.number]
-        attempt.has_slot = False
-        self._running[attempt.task.name] -= 1
-        self.leases.settle(attempt, ACK)
-
-        successor = self._prefetched.popleft()
-        successor.runner = self.runner
-        successor.has_slot = True
-        self.runner.attempts[successor.number] = successor
-        self.dispatched_at = now
-        return successor
+    def ack(self, attempt: Attempt) -> None:
+        """A shortcut for `Finished`, which costs as much as all the rest of a short handler's work."""
+        self._finish(attempt, ACK)
 
     def _send(self, runner: RunnerState, batch: list[Attempt], now: float) -> None:
         self.dispatched_at = now

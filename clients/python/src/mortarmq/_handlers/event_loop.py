@@ -82,7 +82,8 @@ class LoopRunner(HandlerRunner):
     async def _work(self, attempt: Attempt) -> None:
         self._heartbeat.record_progress()
         with self._monitor.lock:
-            may_run = self._begin(attempt, monotonic())
+            may_run = self._begin(attempt, now := monotonic())
+            successor = None if may_run else self._skip(attempt, now)
 
         if may_run:
             settlement = await self._run(attempt)
@@ -90,8 +91,8 @@ class LoopRunner(HandlerRunner):
             with self._monitor.lock:
                 # A handler may swallow the cancellation at the end of `run`, and return without doing its work.
                 successor = self._finish(attempt, protocol.STOPPED if self._is_closed else settlement, monotonic())
-            if successor:
-                self._create_tasks(successor)
+        if successor:
+            self._create_tasks(successor)
         del self._tasks[attempt.number]
 
     async def _send(self, request: Request) -> None:

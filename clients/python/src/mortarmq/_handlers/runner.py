@@ -22,6 +22,7 @@ from ..errors import MortarMQError
 from ..message import Delivery, Publish, decode_delivery, encode_batch, handled
 from .checks import OUTAGE_PAUSE, HandlerCall, find_mistake, is_outage
 from .dispatcher import HandlerDispatcher
+from .held import HeldJobs
 from .lanes import HandlerLanes
 from .outcome import settlement_of
 
@@ -59,6 +60,7 @@ class HandlerRunner(ABC):
         self._options = options
         self._messages: dict[int, Delivery] = {}
         """Those of the jobs that have started and not finished, by number. It changes only inside the monitor."""
+        self._held = HeldJobs()
         self._is_closed = False
 
     def serve(self) -> None:
@@ -98,10 +100,12 @@ class HandlerRunner(ABC):
         self.dispatcher.fail_if_exhausted(now)
 
     def _handle_command(self, command: protocol.Command) -> None:
+        if withdrawn := self._held.handle(command, monotonic()):
+            self._report(protocol.Skipped(withdrawn))
         match command:
             case protocol.Start():
                 self._start([self.dispatcher.runner.attempts[number] for number, _ in command.jobs])
-            case protocol.Interrupt():
+            case protocol.Interrupt() if command.number in self._messages:
                 self._interrupt(command.number, command.timeout)
             case protocol.Conclude():
                 # The failure was logged with its exception.
@@ -123,19 +127,34 @@ class HandlerRunner(ABC):
         return may_run
 
     def _finish(self, attempt: Attempt, settlement: Settlement, now: float) -> Attempt | None:
-        """May return the prefetched job that has taken over the slot. Call it with the monitor's lock held."""
+        """May return the held job that has taken over the slot. Call it with the monitor's lock held."""
         del self._messages[attempt.number]
         if settlement is not ACK or attempt.stop_cause:
             # A handler that was told to stop may have returned without doing its work.
             self._report(protocol.Finished(attempt.number, STOPPED if attempt.stop_cause else settlement))
             self._monitor.wake()
-            return None
+            return self._successor(now)
 
-        successor = self.dispatcher.ack(attempt, now)
+        self.dispatcher.ack(attempt)
         # The settle lane waits only for the first settlement, and then until its batch is complete.
         if not 1 < len(self.dispatcher.leases.settlements) < BATCH_MAX or not self.dispatcher.runner.attempts:
             self._monitor.wake()
-        return successor
+        return self._successor(now)
+
+    def _skip(self, attempt: Attempt, now: float) -> Attempt | None:
+        """As `_finish`, for a job that `_begin` has refused."""
+        if attempt.settlement:
+            # It was released with all held jobs, and its slot may have gone to another since.
+            return None
+        self._report(protocol.Skipped([attempt.number]))
+        self._monitor.wake()
+        return self._successor(now)
+
+    def _successor(self, now: float) -> Attempt | None:
+        while job := self._held.take(self._options.topic, now):
+            if attempt := self.dispatcher.runner.attempts.get(job.number):
+                return attempt
+        return None
 
     def _report_return(self, attempt: Attempt) -> bool:
         """Ends the timeout of a job that is not finished yet. Returns false if its handler was told to stop."""

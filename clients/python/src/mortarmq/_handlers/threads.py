@@ -40,17 +40,21 @@ class ThreadRunner(HandlerRunner):
 
     def _start(self, attempts: list[Attempt]) -> None:
         for attempt in attempts:
-            if self._begin(attempt, monotonic()):
-                self._ready.put(attempt)
+            if begun := self._begin_first(attempt, monotonic()):
+                self._ready.put(begun)
+
+    def _begin_first(self, attempt: Attempt | None, now: float) -> Attempt | None:
+        """Begins this job, or else the first held one that may run in its slot."""
+        while attempt and not self._begin(attempt, now):
+            attempt = self._skip(attempt, now)
+        return attempt
 
     def _work(self, context: Context) -> None:
         attempt = None
         while attempt := attempt or self._ready.get():
             settlement = copy_for_job(context).run(complete, self._run(attempt))
             with self._monitor.lock:
-                attempt = self._finish(attempt, settlement, now := monotonic())
-                if attempt and not self._begin(attempt, now):
-                    attempt = None
+                attempt = self._begin_first(self._finish(attempt, settlement, now := monotonic()), now)
 
     async def _send(self, request: Request) -> None:
         self._client._send(request)

@@ -15,6 +15,7 @@ from ..._context import copy_for_job, empty_context
 from ..._dispatcher import protocol
 from ..._dispatcher.clock import monotonic
 from ..._dispatcher.protocol import Command, Conclusion, Event, Report, Settlement
+from ..._handlers.held import HeldJobs
 from ..._retry import Request
 from .._definition import Definition
 from .._registry import Registry
@@ -22,7 +23,6 @@ from .broker_waits import report_slow_waits
 from .conclusions import Conclusions
 from .event_loop import EventLoop, OwnEventLoop
 from .execution import Execution, GracePeriod, Host, Routine
-from .held import HeldJobs
 from .hooks import Hooks
 from .outcome import Outcomes
 from .routines import DeadRoutine, TaskRoutine, tracing_middleware
@@ -99,7 +99,8 @@ class Runner:
 
     def handle(self, command: Command) -> None:
         """Only one thread at a time may call it. It never waits for a job."""
-        self._held.handle(command, monotonic())
+        if withdrawn := self._held.handle(command, monotonic()):
+            self._report(protocol.Skipped(withdrawn))
         match command:
             case protocol.Start():
                 self._run(command.jobs, command.start_by)

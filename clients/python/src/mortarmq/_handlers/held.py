@@ -5,7 +5,7 @@ from collections import defaultdict, deque
 from contextlib import suppress
 from typing import Any, NamedTuple
 
-from ..._dispatcher.protocol import HOLD_TIME, Command, Hold, Pause, Recall, Settlement, Stopping
+from .._dispatcher.protocol import HOLD_TIME, Command, Hold, Interrupt, Pause, Recall, Settlement, Stopping
 
 
 class HeldJob(NamedTuple):
@@ -17,21 +17,25 @@ class HeldJob(NamedTuple):
 class HeldJobs:
     """Each takes over the slot of a job of its task that ends, so the runner needs no count of its slots.
 
-    One that must not start is dropped without a report, because the dispatcher releases it at its deadline anyway.
+    One that is late or paused is dropped without a report, because the dispatcher releases it at its deadline anyway.
     Any thread may call the methods, but only one at a time `handle`.
     """
 
     def __init__(self) -> None:
-        self._queues: defaultdict[str, deque[HeldJob]] = defaultdict(deque)
+        self._jobs: dict[int, HeldJob] = {}
+        self._queues: defaultdict[str, deque[int]] = defaultdict(deque)
+        """The numbers for each task, the oldest first. A number stays when its job is withdrawn."""
         self._pauses: dict[int, tuple[Pause, float]] = {}
         """By the number of the attempt that has asked for each, with the time after which it covers no held job."""
         self._is_stopping = False
 
-    def handle(self, command: Command, now: float) -> None:
+    def handle(self, command: Command, now: float) -> list[int]:
+        """Returns the numbers of the jobs that the command has withdrawn, for a `Skipped`."""
         match command:
             case Hold():
                 for number, message in command.jobs:
-                    self._queues[message["topic"]].append(HeldJob(number, message, command.start_by))
+                    self._jobs[number] = HeldJob(number, message, command.start_by)
+                    self._queues[message["topic"]].append(number)
             case Recall():
                 for number, (_, ends_at) in self._pauses.copy().items():
                     if now > ends_at:
@@ -39,6 +43,10 @@ class HeldJobs:
                 self._pauses[command.number] = (Pause(*command.pause), now + HOLD_TIME)
             case Stopping():
                 self._is_stopping = True
+                return [number for number in self._jobs.copy() if self._jobs.pop(number, None)]
+            case Interrupt() if self._jobs.pop(command.number, None):
+                return [command.number]
+        return []
 
     def record_end(self, number: int, message: dict[str, Any], settlement: Settlement) -> None:
         """Precedes the report. Until the dispatcher answers a pause with `Recall`, it may send jobs that it covers."""
@@ -49,8 +57,8 @@ class HeldJobs:
         """The job that gets the slot of one that has ended."""
         with suppress(IndexError):
             while queue := self._queues.get(task):
-                job = queue.popleft()
-                if now <= job.start_by and self.allows(job.message, now):
+                job = self._jobs.pop(queue.popleft(), None)
+                if job and now <= job.start_by and self.allows(job.message, now):
                     return job
         return None
 
