@@ -18,12 +18,13 @@ export class Pace {
   recordRun(durationMs: number, now: number): void {
     this.#meanMs += (durationMs - this.#meanMs) * WEIGHT;
     // The mean soon forgets a rare slow job, but each would cost the release of all jobs behind it.
-    if (durationMs > HOLD_MS) this.rest(durationMs, now);
+    if (durationMs <= HOLD_MS) return;
+    this.#restsUntil = Math.max(this.#restsUntil, now + Math.min(REST_FACTOR * durationMs, REST_MAX_MS));
   }
 
-  /** Stops leasing ahead for a multiple of a delay that held jobs have met, or would have. */
-  rest(delayMs: number, now: number): void {
-    this.#restsUntil = Math.max(this.#restsUntil, now + Math.min(REST_FACTOR * delayMs, REST_MAX_MS));
+  /** The batches must grow again. Unlike a rest, that limits the share of releases however slow the machine is. */
+  recordRelease(): void {
+    this.#meanMs = Math.max(this.#meanMs, HOLD_MS);
   }
 }
 

@@ -2,7 +2,7 @@
 
 import { Stage, type SharedLeases } from "../standby/pages.js";
 import { Pace } from "./ahead.js";
-import { ACK, covers, HOLD_MS, isFatal, pauseOf, RELEASE, subjectOf } from "./protocol.js";
+import { ACK, covers, isFatal, pauseOf, RELEASE, subjectOf } from "./protocol.js";
 import type { Interruption, JobFields, Pause, Settlement, TaskInfo, Write } from "./protocol.js";
 import type { Slots } from "./slots.js";
 
@@ -207,17 +207,17 @@ export class Jobs {
   }
 
   /** Divides jobs that were leased ahead among the runners that are about to start others of their response. */
-  hold(jobs: Job[], runners: Slots[], now: number): void {
+  hold(jobs: Job[], runners: Slots[]): void {
     for (const [index, job] of jobs.entries()) {
       // A kill of the worker costs each held job an attempt, and on its last one it would die without having run.
       const mayWait = !job.fields.last_attempt && !this.isSuspect(job);
-      if (!mayWait || !runners[index % runners.length]?.hold(job)) this.releaseAhead(job, now);
+      if (!mayWait || !runners[index % runners.length]?.hold(job)) this.releaseAhead(job);
     }
   }
 
   /** Releases a job that was leased ahead in vain. */
-  releaseAhead(job: Job, now: number): void {
-    job.task.pace.rest(HOLD_MS, now);
+  releaseAhead(job: Job): void {
+    job.task.pace.recordRelease();
     (job.slots ?? this).finish(job, RELEASE);
   }
 

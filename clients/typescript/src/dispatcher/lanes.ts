@@ -272,7 +272,7 @@ export class Lanes {
       else if (job.heldUntil === undefined) this.#dispatcher.place(job, now);
       else ahead.push(job);
     }
-    if (ahead.length > 0) this.#jobs.hold(ahead, [...new Set(jobs.flatMap(({ slots }) => slots ?? []))], now);
+    if (ahead.length > 0) this.#jobs.hold(ahead, [...new Set(jobs.flatMap(({ slots }) => slots ?? []))]);
 
     const refusal = this.#intake.handleErrors(errors);
     if (refusal) this.stop({ error: this.#route.errorOf(refusal) });
@@ -350,7 +350,8 @@ export class Lanes {
       const request = this.#route.settle(batch, receive, this.#running.signal);
       // The poll can now have the slots of these jobs.
       if (!receive) this.#conditions.check();
-      const { results, jobs } = await (receive ? this.#ask(receive, request) : request);
+      const { results, jobs, isRepeat } = await (receive ? this.#ask(receive, request) : request);
+      if (isRepeat) for (const job of batch) job.mayBeSettled = true;
       if (receive && jobs.length === 0 && this.#jobs.asked === 0) this.#intake.recordIdle();
 
       const lost = batch.filter((job, index) => !this.#handleOutcome(job, results[index] as Outcome));
@@ -457,7 +458,7 @@ export class Lanes {
     const time = monotonicMs();
     await nextTurn();
     for (const job of this.#jobs.ahead) {
-      if (time > (job.heldUntil ?? Infinity)) this.#jobs.releaseAhead(job, performance.now());
+      if (time > (job.heldUntil ?? Infinity)) this.#jobs.releaseAhead(job);
     }
   }
 

@@ -26,6 +26,8 @@ interface WorkBody {
 
 export interface WorkResponse extends Omit<WorkBody, "messages"> {
   jobs: Job[];
+  /** Whether an earlier attempt of the request may have taken effect. */
+  isRepeat?: boolean;
 }
 
 export interface Receive {
@@ -123,13 +125,8 @@ export class WorkRoute {
     };
 
     try {
-      const {
-        body,
-        shared,
-        first,
-        shareAck,
-        heldUntil = monotonicMs() + HOLD_MS,
-      } = await this.#exchange(request, receive);
+      const received = await this.#exchange(request, receive);
+      const { body, shared, first, isRepeat, shareAck, heldUntil = monotonicMs() + HOLD_MS } = received;
       const { results, messages = [], errors = [], limit } = body as Partial<WorkBody>;
       if (results?.length !== settle.length) {
         throw new OutcomeUnknownError(`${this.#nodes.current} responded, but not as a broker does`);
@@ -144,7 +141,7 @@ export class WorkRoute {
       const ahead = jobs.slice(receive?.max);
       for (const job of ahead) job.heldUntil = heldUntil;
       if (ahead.length > 0) for (const job of jobs) job.shareAck = shareAck;
-      return { results, errors, jobs, limit };
+      return { results, errors, jobs, limit, isRepeat };
     } catch (error) {
       this.isDown = isTransient(error);
       throw error;

@@ -135,12 +135,18 @@ export class Runner {
       settlement = await this.#settleFailure(attempt, refusalOfPause(attempt, error) ?? error);
       if (attempt.programs) await attempt.programs.end();
     }
-    this.#finish(attempt, settlement as Settlement, performance.now() - startedAt);
+    const durationMs = performance.now() - startedAt;
 
+    this.#held.recordEnd(serial, attempt.fields, settlement as Settlement);
     // A job that has waited may have no slot to pass on.
     const successor =
       attempt.hasWaited || this.#running.signal.aborted ? undefined : this.#held.take(attempt.task.name);
-    if (successor) this.#add(successor);
+    if (successor) {
+      this.#add(successor);
+      // Its start is now scheduled before this report, so the two share a write to the command's pipe.
+      await Promise.resolve();
+    }
+    this.#finish(attempt, settlement as Settlement, durationMs);
   }
 
   async #process(attempt: Attempt): Promise<Settlement> {
@@ -206,7 +212,6 @@ export class Runner {
 
   #finish({ serial, fields, message, stopReason }: Attempt, settlement: Settlement, durationMs?: number): void {
     this.#attempts.delete(serial);
-    this.#held.recordEnd(serial, fields, settlement);
     this.#options.onFinished?.(fields, settlement);
     const hasTimedOut = stopReason && settlement.action === "nack" ? true : undefined;
     const { tracing, current } = this.#nodes;

@@ -83,7 +83,8 @@ export class Standby {
    */
   async receive(request: Request, claimMs?: number): Promise<Received> {
     const { receive } = request.body as ReceiveBody;
-    if (this.isPolling || ((claimMs !== undefined || receive.ahead) && this.canDelegate)) {
+    const isDelegated = this.isPolling || ((claimMs !== undefined || receive.ahead !== undefined) && this.canDelegate);
+    if (isDelegated) {
       const received = await this.#delegate(request, claimMs);
       this.#hasThreadConnected ||= received !== undefined;
       if (received) return received;
@@ -96,7 +97,7 @@ export class Standby {
 
     // During a block, nothing would release the jobs that this thread has leased ahead.
     delete receive.ahead;
-    return poll(this.#nodes, request, this.#pages, () => performance.now());
+    return { ...(await poll(this.#nodes, request, this.#pages, () => performance.now())), isRepeat: isDelegated };
   }
 
   /** Call it regularly. A pause of more than `limitMs` between calls counts as a block. */

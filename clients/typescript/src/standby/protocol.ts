@@ -31,6 +31,8 @@ export interface Received extends Slots {
   body: { messages?: LeaseFields[] };
   /** When the thread releases the jobs that were leased ahead and have not started, by `monotonicMs`. */
   heldUntil?: number;
+  /** Set by the worker, if it has repeated a request that has failed in the thread. */
+  isRepeat?: boolean;
   /** Set by the worker, if the thread has sent the request. */
   shareAck?: (index: number, ack: Settlement) => void;
 }

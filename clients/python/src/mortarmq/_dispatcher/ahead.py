@@ -41,9 +41,9 @@ class LeaseAhead:
         pace.mean += (seconds - pace.mean) * _WEIGHT
         # The mean soon forgets a rare slow job, but each would cost the release of all jobs behind it.
         if seconds > HOLD_TIME:
-            self.rest(task, seconds, now)
+            pace.rests_until = max(pace.rests_until, now + min(_REST_FACTOR * seconds, _REST_MAX))
 
-    def rest(self, task: str, delay: float, now: float) -> None:
-        """Stops leasing ahead for a multiple of a delay that held jobs have met, or would have."""
+    def record_release(self, task: str) -> None:
+        """The batches must grow again. Unlike a rest, that limits the share of releases however slow the machine is."""
         if pace := self._paces.get(task):
-            pace.rests_until = max(pace.rests_until, now + min(_REST_FACTOR * delay, _REST_MAX))
+            pace.mean = max(pace.mean, HOLD_TIME)

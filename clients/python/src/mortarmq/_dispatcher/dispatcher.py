@@ -191,7 +191,7 @@ class Dispatcher(ABC):
                 self._finish(attempt, RELEASE)
             elif attempt.is_ahead and (is_suspect or message.get("last_attempt")):
                 # A kill of the worker costs each held job an attempt, and this one would die without having run.
-                self._release_unstarted(attempt, now)
+                self._release_unstarted(attempt)
             elif is_suspect:
                 self._queue_suspect(attempt)
             else:
@@ -214,7 +214,7 @@ class Dispatcher(ABC):
                     self._record_start(started, runner, now)
             case protocol.Skipped():
                 for skipped in filter(None, map(runner.attempts.get, event.numbers)):
-                    self._release_unstarted(skipped, now)
+                    self._release_unstarted(skipped)
             case protocol.Heartbeat():
                 self._check_progress(runner, now)
                 runner.heard_at = now
@@ -377,14 +377,14 @@ class Dispatcher(ABC):
                 self._finish(attempt, RELEASE)
 
         if held and self._may_prefetch:
-            self._hold(held, self.runners, math.inf, now)
+            self._hold(held, self.runners, math.inf)
         elif held:
             # Another runner may be busy with slow jobs.
-            self._hold(held, list(batches), min(now + HOLD_TIME, held[0].lease_ends_at), now)
+            self._hold(held, list(batches), min(now + HOLD_TIME, held[0].lease_ends_at))
         for runner, batch in batches.items():
             self._send(runner, batch, now)
 
-    def _hold(self, attempts: list[Attempt], runners: list[RunnerState], start_by: float, now: float) -> None:
+    def _hold(self, attempts: list[Attempt], runners: list[RunnerState], start_by: float) -> None:
         """Divides jobs without a slot among the runners."""
         for index, runner in enumerate(runners):
             share = attempts[index :: len(runners)][: int(min(runner.jobs_left, BATCH_MAX))]
@@ -402,11 +402,11 @@ class Dispatcher(ABC):
 
         for attempt in attempts:
             if attempt.runner is None:
-                self._release_unstarted(attempt, now)
+                self._release_unstarted(attempt)
 
-    def _release_unstarted(self, attempt: Attempt, now: float) -> None:
+    def _release_unstarted(self, attempt: Attempt) -> None:
         if self._ahead and attempt.is_ahead:
-            self._ahead.rest(attempt.task.name, HOLD_TIME, now)
+            self._ahead.record_release(attempt.task.name)
         self._finish(attempt, RELEASE)
 
     def _runner_for(self, attempt: Attempt) -> RunnerState | None:
@@ -573,7 +573,7 @@ class Dispatcher(ABC):
 
     def _check_limits(self, attempt: Attempt, now: float) -> None:
         if attempt.started_at is None and now > attempt.start_by:
-            self._release_unstarted(attempt, now)
+            self._release_unstarted(attempt)
         elif attempt.stop_cause:
             if now >= attempt.stop_by and attempt.runner and attempt.started_at is not None and not attempt.is_stuck:
                 attempt.is_stuck = True
