@@ -118,6 +118,8 @@ export class Runner {
       return;
     }
 
+    // The report counts, because its write can take longer than the job.
+    const startedAt = performance.now();
     this.#options.report({ type: "started", serial });
     // The dispatcher reads the clock before the reports, so it never releases a job that passes this check.
     if (attempt.stopReason || (startBy !== undefined && monotonicMs() > startBy)) {
@@ -127,7 +129,6 @@ export class Runner {
 
     const process = (): Promise<Settlement> => inheritFrom(message, () => this.#process(attempt));
 
-    const startedAt = performance.now();
     let settlement;
     try {
       settlement = await surround(this.#outermost, attempt.job, process);
