@@ -26,6 +26,12 @@ export class Pace {
   recordRelease(): void {
     this.#meanMs = Math.max(this.#meanMs, HOLD_MS);
   }
+
+  /** A busy worker would regrow its batches before the jobs are back, and release them again and again. */
+  recordRejection(now: number): void {
+    this.recordRelease();
+    this.#restsUntil = now + REST_MAX_MS;
+  }
 }
 
 /** The work of one response. It is not per slot, because the slots of a process share one core. */

@@ -36,7 +36,7 @@ export class Job {
   state: JobState = "queued";
   /** Those of the runner that has it. */
   slots: Slots | undefined;
-  /** Its deadline by `monotonicMs`, if it was leased beyond the slots of its receive. */
+  /** Its deadline by `monotonicMs`, if it was leased beyond the slots of its receive, or was rejected. */
   heldUntil: number | undefined;
   /** Is moved forward by the time for which the job has waited for the broker. */
   startedAt = Infinity;
@@ -209,10 +209,20 @@ export class Jobs {
   /** Divides jobs that were leased ahead among the runners that are about to start others of their response. */
   hold(jobs: Job[], runners: Slots[]): void {
     for (const [index, job] of jobs.entries()) {
-      // A kill of the worker costs each held job an attempt, and on its last one it would die without having run.
-      const mayWait = !job.fields.last_attempt && !this.isSuspect(job);
-      if (!mayWait || !runners[index % runners.length]?.hold(job)) this.releaseAhead(job);
+      if (!runners[index % runners.length]?.hold(job)) this.releaseAhead(job);
     }
+  }
+
+  /** Whether no job of a response may start. One could end the worker, and so use up an attempt that must not be lost. */
+  mustReject(response: Job[]): boolean {
+    return response.some((job) => job.heldUntil !== undefined && (job.fields.last_attempt || this.isSuspect(job)));
+  }
+
+  /** Releases a job of such a response as one that was leased ahead, and so without a backoff. */
+  reject(job: Job, now: number): void {
+    job.heldUntil ??= -Infinity;
+    job.task.pace.recordRejection(now);
+    this.finish(job, RELEASE);
   }
 
   /** Releases a job that was leased ahead in vain. */

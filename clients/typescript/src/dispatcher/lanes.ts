@@ -68,6 +68,8 @@ export class Lanes {
   #latest = { jobs: [] as Job[], at: -Infinity };
   /** The number of jobs whose settlements the main loop is sending. */
   #settling = 0;
+  /** Whether the releases of a rejected response are unsent. */
+  #hasRejected = false;
   readonly #pollWaitMaxMs: number;
   /** The shortest lease length that is declared or was seen. That of a plain worker's group is unknown at first. */
   #leaseMs: number | undefined;
@@ -261,6 +263,8 @@ export class Lanes {
     // A pause of the event loop is no block while no lease is held.
     if (this.#jobs.held.size === 0) this.#options.standby?.recordTurn(Infinity);
 
+    const isRejected = this.#jobs.mustReject(jobs);
+    this.#hasRejected ||= isRejected;
     const ahead = [];
     for (const job of jobs) {
       this.#jobs.add(job);
@@ -268,7 +272,8 @@ export class Lanes {
       this.#recordLease(job.fields);
       // The response to a request from before a pause can arrive after the pause is confirmed.
       const mayBePaused = pauses.some((pause) => covers(pause, job.fields));
-      if (this.#isStopping || mayBePaused || now >= job.deadline) this.#jobs.finish(job, RELEASE);
+      if (isRejected) this.#jobs.reject(job, now);
+      else if (this.#isStopping || mayBePaused || now >= job.deadline) this.#jobs.finish(job, RELEASE);
       else if (job.heldUntil === undefined) this.#dispatcher.place(job, now);
       else ahead.push(job);
     }
@@ -328,7 +333,8 @@ export class Lanes {
   async #linger(): Promise<void> {
     const { jobs, at } = this.#latest;
     // Other workers keep starting the jobs that a pause covers until the broker has it.
-    const isComplete = (): boolean => this.#jobs.hasPause || !jobs.findLast((job) => job.state !== "finished");
+    const isComplete = (): boolean =>
+      this.#jobs.hasPause || this.#hasRejected || !jobs.findLast((job) => job.state !== "finished");
     do {
       if (isComplete() || performance.now() - at > LINGER_MAX_MS) break;
       await this.#conditions.until(isComplete, LINGER_MS, { extensions: 0 });
@@ -345,7 +351,7 @@ export class Lanes {
     const wanted = lane === AVAILABLE && this.#canSettleAndReceive() ? this.#wanted() : 0;
     const receive = wanted > 0 ? this.#intake.receiveWithSettlement(wanted) : undefined;
 
-    if (lane === AVAILABLE) this.#settling = batch.length;
+    if (lane === AVAILABLE) [this.#settling, this.#hasRejected] = [batch.length, false];
     try {
       const request = this.#route.settle(batch, receive, this.#running.signal);
       // The poll can now have the slots of these jobs.

@@ -47,3 +47,8 @@ class LeaseAhead:
         """The batches must grow again. Unlike a rest, that limits the share of releases however slow the machine is."""
         if pace := self._paces.get(task):
             pace.mean = max(pace.mean, HOLD_TIME)
+
+    def record_rejection(self, task: str, now: float) -> None:
+        """A busy worker would regrow its batches before the jobs are back, and release them again and again."""
+        self.record_release(task)
+        self._paces[task].rests_until = now + _REST_MAX

@@ -86,6 +86,8 @@ class Dispatcher(ABC):
         self.is_stopping = False
         self.failure: BaseException | None = None
         """The first error that has stopped it."""
+        self.has_rejected = False
+        """Whether the releases of a whole response are unsent, which must not linger."""
         self.dispatched_at = -math.inf
         """When it last sent jobs to a runner."""
         self.attempts_started = 0
@@ -181,18 +183,21 @@ class Dispatcher(ABC):
         if not self._requested:
             self.leases.release_deferred()
 
+        # Another job of the response could end the worker, and so use up an attempt that must not be lost.
+        is_rejected = any(it.get("last_attempt") or self._is_suspect(it) for it in messages[receive.max :])
+        if is_rejected and self._ahead:
+            self.has_rejected = True
+            self._ahead.record_rejection(messages[0]["topic"], now)
+
         ordinary = []
         for index, message in enumerate(messages):
             attempt = self._add(message, receive.began_at)
-            attempt.is_ahead = index >= receive.max
+            # The release of such a job causes no backoff.
+            attempt.is_ahead = is_rejected or index >= receive.max
             may_be_paused = any(pause.covers(message) for pause in receive.pauses)
-            is_suspect = message.get("isolated") or message["id"] in self._suspect_ids
-            if self.is_stopping or may_be_paused or now >= attempt.lease_ends_at:
+            if is_rejected or self.is_stopping or may_be_paused or now >= attempt.lease_ends_at:
                 self._finish(attempt, RELEASE)
-            elif attempt.is_ahead and (is_suspect or message.get("last_attempt")):
-                # A kill of the worker costs each held job an attempt, and this one would die without having run.
-                self._release_unstarted(attempt)
-            elif is_suspect:
+            elif self._is_suspect(message):
                 self._queue_suspect(attempt)
             else:
                 ordinary.append(attempt)
@@ -286,6 +291,9 @@ class Dispatcher(ABC):
     @abstractmethod
     def _handle_damage(self, runner: RunnerState, cause: str) -> None:
         """Deals with a runner whose state may be unfit for further jobs."""
+
+    def _is_suspect(self, message: dict[str, Any]) -> bool:
+        return bool(message.get("isolated")) or message["id"] in self._suspect_ids
 
     def _record_start(self, attempt: Attempt, runner: RunnerState, now: float) -> None:
         attempt.started_at = now

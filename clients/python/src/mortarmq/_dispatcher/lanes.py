@@ -210,6 +210,7 @@ class Lanes:
                 linger = dispatcher.dispatched_at + _LINGER - monotonic()
                 self._monitor.wait(self._is_batch_complete, linger, self._gate)
                 batch = self._leases.take(queue)
+                dispatcher.has_rejected = False
                 receive = dispatcher.begin_receive(monotonic()) if batch and not self._early_polls else None
                 self._early_polls = max(self._early_polls - 1, 0)
             self._settle_batch(batch, receive)
@@ -217,7 +218,8 @@ class Lanes:
     def _is_batch_complete(self) -> bool:
         """A pause never lingers, because other workers start the jobs that it covers until the broker has it."""
         leases = self._leases
-        return not self._dispatcher.busy_slots or len(leases.settlements) >= BATCH_MAX or bool(leases.pausing)
+        is_urgent = bool(leases.pausing) or self._dispatcher.has_rejected
+        return is_urgent or not self._dispatcher.busy_slots or len(leases.settlements) >= BATCH_MAX
 
     def _renew(self) -> None:
         while not self._closed.wait(_CHECK_INTERVAL):
