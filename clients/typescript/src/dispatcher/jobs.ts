@@ -89,6 +89,11 @@ export class Job {
     return this.#shared.ended[this.#index] === 0;
   }
 
+  /** Whether the broker has its settlement from the standby thread. It forgets that during a long block. */
+  get isSettledByStandby(): boolean {
+    return Atomics.load(this.#shared.stages, this.#index) === Stage.stored;
+  }
+
   get hasSlot(): boolean {
     return this.state === "sent" || this.state === "running";
   }
@@ -121,8 +126,9 @@ export class Job {
   /** Lets the standby thread send its ack, because the job that gets its slot may block the event loop. */
   shareEnd(settlement: Settlement): void {
     if (!this.shareAck || !this.isStarted) return;
-    Atomics.store(this.#shared.stages, this.#index, settlement === ACK ? Stage.acked : Stage.ended);
+    // The message comes first, because the thread reads the stages and then its messages.
     if (settlement !== ACK && settlement.action === "ack") this.shareAck(this.#index, settlement);
+    Atomics.store(this.#shared.stages, this.#index, settlement === ACK ? Stage.acked : Stage.ended);
   }
 
   stopRenewing(): void {

@@ -407,7 +407,7 @@ export class Lanes {
     const isStored = status === 204 || (isGone && job.mayBeSettled && performance.now() < job.deadline);
     this.#jobs.remove(job);
     job.slots?.conclude(job, isStored);
-    return !(action === "ack" && isGone);
+    return !(action === "ack" && isGone && !job.isSettledByStandby);
   }
 
   async #write(): Promise<void> {

@@ -16,8 +16,8 @@ export interface SharedLeases {
   stages: Uint8Array;
 }
 
-/** An ack with a result does not fit here, so it is only `ended`, and travels in a message. */
-export const Stage = { unstarted: 0, started: 1, ended: 2, acked: 3 } as const;
+/** An ack with a result does not fit here, so it is only `ended`, and travels in a message. The thread sets `stored`. */
+export const Stage = { unstarted: 0, started: 1, ended: 2, acked: 3, stored: 4 } as const;
 
 /** Where the leases of one response are. */
 export interface Slots {

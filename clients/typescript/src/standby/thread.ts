@@ -1,7 +1,7 @@
 /** The thread that `Standby` starts. */
 
 import { setTimeout as sleep } from "node:timers/promises";
-import { parentPort } from "node:worker_threads";
+import { parentPort, receiveMessageOnPort } from "node:worker_threads";
 
 import { ACK, HOLD_MS, monotonicMs, RELEASE, releaseWithoutBackoff, type Settlement } from "../dispatcher/protocol.js";
 import { MortarMQError } from "../errors.js";
@@ -20,6 +20,12 @@ import type {
   SharedAck,
   StandbyTopic,
 } from "./protocol.js";
+
+type PortMessage = SharedLeases | Delegation | Heartbeat | SharedAck | { hangUp: number };
+
+interface Results {
+  results: { status: number }[];
+}
 
 interface Slot {
   topic: StandbyTopic;
@@ -49,13 +55,7 @@ class Renewer {
       this.#hold(page);
     });
 
-    worker.port.on("message", (message: SharedLeases | Delegation | Heartbeat | SharedAck | { hangUp: number }) => {
-      if ("hangUp" in message) this.#polls.get(message.hangUp)?.abort();
-      else if ("ack" in message) this.#acks.get(message.id)?.set(message.index, message.ack);
-      else if ("handles" in message) this.#hold(message);
-      else if ("heartbeat" in message) this.#setHeartbeat(message);
-      else void this.#poll(message);
-    });
+    worker.port.on("message", this.#handle);
     worker.port.on("close", () => {
       for (const polling of this.#polls.values()) polling.abort();
       clearInterval(this.#heartbeats);
@@ -81,6 +81,14 @@ class Renewer {
     await Promise.all(requests);
     this.#isRenewing = false;
   }
+
+  readonly #handle = (message: PortMessage): void => {
+    if ("hangUp" in message) this.#polls.get(message.hangUp)?.abort();
+    else if ("ack" in message) this.#acks.get(message.id)?.set(message.index, message.ack);
+    else if ("handles" in message) this.#hold(message);
+    else if ("heartbeat" in message) this.#setHeartbeat(message);
+    else void this.#poll(message);
+  };
 
   /** Adds a page, and frees those whose leases have all ended. */
   #hold(page: SharedLeases): void {
@@ -132,9 +140,12 @@ class Renewer {
     this.#acks.set(id, acks);
     // The clock comes first: a job that is not marked after this has not started in time.
     while (monotonicMs() <= heldUntil) await sleep(heldUntil - monotonicMs() + 1);
-    this.#acks.delete(id);
 
     const stages = (body.messages ?? []).map((_, position) => Atomics.load(shared.stages, first + position));
+    // The worker posts an ack before it marks the job as ended, but this thread may not have had a turn since.
+    for (let next; (next = receiveMessageOnPort(this.#worker.port));) this.#handle(next.message as PortMessage);
+    this.#acks.delete(id);
+
     if (stages.every((stage) => stage >= Stage.ended)) return;
     await this.#settle(request, received, (position, message) => {
       if (stages[position] === Stage.unstarted && position >= max) return releaseWithoutBackoff(message);
@@ -149,17 +160,22 @@ class Renewer {
     settlementOf: (position: number, message: LeaseFields) => Settlement | undefined,
   ): Promise<void> {
     const settle = [];
+    const indexes = [];
     for (const [position, message] of messages.entries()) {
       const settlement = settlementOf(position, message);
       if (!settlement || shared.ended[first + position]) continue;
       // The lease of a finished job is still renewed, in case this request fails.
       if (settlement.action !== "ack") shared.ended[first + position] = 1;
       settle.push({ topic: message.topic, receipt_handle: message.receipt_handle, ...settlement });
+      indexes.push(first + position);
     }
     if (settle.length === 0) return;
 
     try {
-      await send(this.#nodes, { method: "POST", path, headers, body: { settle } });
+      const { results } = await send<Results>(this.#nodes, { method: "POST", path, headers, body: { settle } });
+      for (const [position, index] of indexes.entries()) {
+        if (results[position]?.status === 204) Atomics.store(shared.stages, index, Stage.stored);
+      }
     } catch (error) {
       // The worker settles them when its event loop turns again, or they return when their leases end.
       if (!(error instanceof MortarMQError)) throw error;
@@ -188,7 +204,7 @@ class Renewer {
     const deadline = this.#now() + leaseMs;
 
     try {
-      const { results } = await send<{ results: { status: number }[] }>(this.#nodes, {
+      const { results } = await send<Results>(this.#nodes, {
         method: "POST",
         path: path(name, "ack"),
         query: { group, extend: "true", lease_ms: leaseMs },
