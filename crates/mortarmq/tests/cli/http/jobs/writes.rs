@@ -76,7 +76,7 @@ fn each_write_fails_by_itself() {
     assert_eq!(results[1]["outcome"], "refused");
     assert!(results[1]["retry_after_ms"].as_u64() > Some(0), "{results}");
     assert_eq!((mail.stored(), full.stored()), (3, 0));
-    assert!(mail.api.get("/metrics").text.contains(r#"route="/v1/writes",status="410"} 1"#));
+    assert!(mail.api.get("/metrics").text.contains(r#"route="/v1/writes",method="POST",status="410"} 1"#));
 }
 
 #[test]
