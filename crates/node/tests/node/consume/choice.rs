@@ -194,7 +194,6 @@ fn only_a_group_that_cannot_be_harmed_leases_ahead() {
         (r#""max_leases":100"#, 2),
         (r#""max_leases_per_key":100"#, 2),
         (r#""key_interval_ms":1000"#, 2),
-        (r#""keep_latest":true"#, 2),
     ] {
         let mut tasks = Tasks { ahead: 3, ..Tasks::new(&[&format!(r#"{{"preset":"jobs",{setting}}}"#)]) };
         (b'a'..=b'h').for_each(|key| tasks.enqueue(0, 1, &[key]));

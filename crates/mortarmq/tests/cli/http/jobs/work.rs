@@ -70,11 +70,14 @@ fn response_has_jobs_ahead_up_to_its_limit() {
         assert_eq!(response["messages"].as_array().unwrap().len(), count, "{ahead}");
     }
 
-    // A more urgent job could not pass those that wait in the worker.
+    // A newer or more urgent job could not pass those that wait in the worker.
+    mail.api.send("PATCH", "/v1/topics/mail/groups/default", json!({"keep_latest": true}).to_string()).expect(200);
     let urgent = mail.api.create("urgent", json!({"preset": "jobs", "max_priority": 1}));
     urgent.fill(5);
-    let response = work(&mail.api, json!({"receive": {"topics": ["urgent"], "max": 2, "ahead": {"urgent": 3}}}));
-    assert_eq!(response["messages"].as_array().unwrap().len(), 2);
+    for topic in ["mail", "urgent"] {
+        let response = work(&mail.api, json!({"receive": {"topics": [topic], "max": 2, "ahead": {topic: 3}}}));
+        assert_eq!(response["messages"].as_array().unwrap().len(), 2, "{topic}");
+    }
 }
 
 #[test]
