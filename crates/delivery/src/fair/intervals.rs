@@ -2,6 +2,8 @@
 //!
 //! The pause of a key is stored as a lease at the pause's end, so it shares the timers, limits and snapshots of intervals.
 
+use std::collections::BTreeSet;
+
 use mortarmq_types::{DeliveryId, KeyHash, LeaseTime, Seq, TopicTime, mutant};
 
 use super::Fair;
@@ -23,6 +25,19 @@ impl LastLease {
     }
 }
 
+/// The intervals that are pauses. Either clock can end one, and their lengths differ, so after downtime the two orders do too.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct Pauses {
+    by_cluster: BTreeSet<(TopicTime, KeyHash)>,
+    by_lease: BTreeSet<(LeaseTime, KeyHash)>,
+}
+
+impl Pauses {
+    fn is_empty(&self) -> bool {
+        self.by_cluster.is_empty()
+    }
+}
+
 impl Fair {
     pub(super) fn start_interval(&mut self, key: KeyHash, now: Now) {
         if self.stored.rules.interval_ms == 0 || !key.is_some() {
@@ -38,14 +53,22 @@ impl Fair {
         self.unrank(key, state);
 
         let running = self.stored.intervals.remove(&key);
-        if let Some(running) = running {
-            self.interval_order.remove(&(running, key));
-            self.pauses -= u64::from(running.is_pause);
+        match running {
+            Some(LastLease { cluster, lease, is_pause: true }) => {
+                self.pauses.by_cluster.remove(&(cluster, key));
+                self.pauses.by_lease.remove(&(lease, key));
+            }
+            Some(running) => _ = self.interval_order.remove(&(running, key)),
+            None => {}
         }
         if let Some(last) = last {
             self.stored.intervals.insert(key, last);
-            self.interval_order.insert((last, key));
-            self.pauses += u64::from(last.is_pause);
+            if last.is_pause {
+                self.pauses.by_cluster.insert((last.cluster, key));
+                self.pauses.by_lease.insert((last.lease, key));
+            } else {
+                self.interval_order.insert((last, key));
+            }
         }
 
         self.rank(key, state);
@@ -53,7 +76,7 @@ impl Fair {
     }
 
     pub(super) fn is_paused(&self, key: KeyHash) -> bool {
-        self.pauses > 0 && self.stored.intervals.get(&key).is_some_and(|last| last.is_pause)
+        !self.pauses.is_empty() && self.stored.intervals.get(&key).is_some_and(|last| last.is_pause)
     }
 
     /// Whether a key waits for an interval that is no pause.
@@ -63,7 +86,17 @@ impl Fair {
 
     /// Whether anything but the order can keep a key from getting a lease.
     pub(super) fn is_limited(&self) -> bool {
-        self.stored.rules.is_limited() || self.pauses > 0
+        self.stored.rules.is_limited() || !self.pauses.is_empty()
+    }
+
+    /// The interval that ends first, and when.
+    fn next_end(&self, gaps_ms: u64) -> Option<(TopicTime, KeyHash)> {
+        let Pauses { by_cluster, by_lease } = &self.pauses;
+        let paused = [by_cluster.first().map(|(_, key)| *key), by_lease.first().map(|(_, key)| *key)];
+        let pauses = paused.into_iter().flatten().filter_map(|key| Some((*self.stored.intervals.get(&key)?, key)));
+
+        let candidates = self.interval_order.first().copied().into_iter().chain(pauses);
+        candidates.map(|(last, key)| (self.end_of(last, gaps_ms), key)).min()
     }
 
     /// When an interval ends, given the total downtime.
@@ -103,15 +136,14 @@ impl GroupPartition {
     /// Whether any key is paused.
     #[must_use]
     pub fn has_paused_keys(&self) -> bool {
-        self.fair.as_ref().is_some_and(|fair| fair.pauses > 0)
+        self.fair.as_ref().is_some_and(|fair| !fair.pauses.is_empty())
     }
 
     /// Ends the pauses of all keys. Each has replaced its key's last lease, so a new interval begins.
     pub fn resume_keys(&mut self, now: Now) {
         let Some(fair) = &mut self.fair else { return };
         let next = (fair.stored.rules.interval_ms != 0).then(|| LastLease::at(now));
-        let paused: Vec<_> =
-            fair.interval_order.iter().filter(|(last, _)| last.is_pause).map(|(_, key)| *key).collect();
+        let paused: Vec<_> = fair.pauses.by_cluster.iter().map(|(_, key)| *key).collect();
         paused.into_iter().for_each(|key| _ = fair.set_interval(key, next));
     }
 
@@ -124,8 +156,7 @@ impl GroupPartition {
 
     /// When the first interval ends, given the total downtime.
     pub(crate) fn next_interval_end(&self, gaps_ms: u64) -> Option<TopicTime> {
-        let fair = self.fair.as_ref()?;
-        Some(fair.end_of(fair.interval_order.first()?.0, gaps_ms))
+        Some(self.fair.as_ref()?.next_end(gaps_ms)?.0)
     }
 
     /// The number of keys whose interval is running.
@@ -139,8 +170,13 @@ impl GroupPartition {
         while *budget > 0 && self.next_interval_end(now.gaps_ms()).is_some_and(|end| end <= now.cluster) {
             *budget -= 1;
             let fair = self.fair_mut();
-            let (_, key) = fair.interval_order.pop_first().expect("it has an end");
-            mutant!(KeyNotWoken, continue);
+            let (_, key) = fair.next_end(now.gaps_ms()).expect("it has an end");
+            mutant!(
+                KeyNotWoken,
+                if fair.interval_order.pop_first().is_some() {
+                    continue;
+                }
+            );
             fair.set_interval(key, None);
         }
     }

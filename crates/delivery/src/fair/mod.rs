@@ -24,7 +24,7 @@ use std::collections::BTreeSet;
 
 use mortarmq_types::{DeliveryId, KeyHash, Seq};
 
-use self::intervals::LastLease;
+use self::intervals::{LastLease, Pauses};
 use self::isolated::LastIsolated;
 use self::latest::Latest;
 use self::places::Places;
@@ -45,12 +45,11 @@ pub(crate) struct Fair {
     /// The unique messages that hold their keys.
     holders: PairSet<KeyHash>,
     ranking: BTreeSet<(Rank, KeyHash)>,
-    /// The running intervals, oldest first.
+    /// The running intervals that are no pauses, oldest first.
     interval_order: BTreeSet<(LastLease, KeyHash)>,
     /// The number of keys that have a ready message and are in an interval that is no pause.
     resting: u64,
-    /// The number of intervals that are pauses.
-    pauses: u64,
+    pauses: Pauses,
 }
 
 /// The part of a fair group's state that a snapshot shares.
